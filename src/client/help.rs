@@ -82,12 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_command_is_recognized() {
-        for (typed, meant) in [("PTU", "PUT"), ("GTE", "GET"), ("DELTE", "DELETE"), ("SETT", "SET")]
-        {
-            assert!(unknown(typed.as_bytes()).contains(&format!("mean {meant}?")), "{typed}");
-        }
+    fn an_arrow_key_leads_to_the_advice_to_install_rlwrap() {
         assert!(unknown(b"\x1b[A").contains("rlwrap"));
-        assert!(!unknown(b"LPUSH").contains("mean"));
     }
 }

@@ -265,14 +265,21 @@ fn entries_not_shown(client: &mut Client) -> Result<Option<String>> {
             thread::sleep(LEADER_PAUSE);
             continue;
         }
+        let (server, persistence) = (info(client, "server")?, info(client, "persistence")?);
+        let port = field(&server, "tcp_port").unwrap_or_default();
+        let directory = field(&persistence, "data_dir").unwrap_or_default();
         let way_out = if absent > 0 {
             "which this node has not got yet: export again later, or from another node"
         } else if number("raft_durable_index") < last {
             "because the disk of this node does not take them: make room there, or export from \
              another node"
         } else {
-            "since only a leader knows whether they are committed. Start the other nodes, and \
-             export again. If they are lost for good, see --force-new-cluster"
+            &format!(
+                "since only a leader knows whether they are committed. Start the other nodes, and \
+                 export again. If they are lost for good, stop this node, run `kvstore server \
+                 {port} --raft --data-dir {directory} --force-new-cluster`, start it as before, \
+                 and export again"
+            )
         };
         return Ok(Some(format!("the last {count} entries of the log, {way_out}")));
     }
