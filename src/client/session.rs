@@ -211,6 +211,11 @@ mod tests {
     }
 
     #[test]
+    fn a_script_without_a_reply_is_not_sent_again() {
+        assert!(!is_repeatable("EVAL") && !is_repeatable("EVALSHA") && is_repeatable("GET"));
+    }
+
+    #[test]
     fn a_new_connection_is_set_up_like_the_last_one() {
         let mut session = ConnectionState::new(Some(b"secret".to_vec()));
         let mut after = |line: &str| {

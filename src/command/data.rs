@@ -2,7 +2,8 @@
 
 use super::operation::together::put_new;
 use super::operation::{Action, Answer, Expiry, ExpiryCondition, Operation, Shape};
-use super::{Words, shortened, unsupported_option};
+use super::table::DataName;
+use super::{Words, no_such_command, shortened, unsupported_option};
 use crate::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::error::{Error, Result};
 use crate::numbers::{decimal_sum, integer, not_an_integer};
@@ -112,110 +113,80 @@ fn range_of(value: &[u8], start: i64, end: i64) -> &[u8] {
     if is_empty { &[] } else { &value[from as usize..=to as usize] }
 }
 
-/// Parses a command about keys. `name` is in capitals. Returns `None` for every other command.
-pub(super) fn parse<'a>(name: &[u8], words: Words<'a>) -> Result<Option<DataCommand<'a>>> {
-    let rest = words.from(1);
-    let word = |index| words.get(index);
+/// Parses a command about keys. Its row allows this number of words, and its keys were checked.
+pub(super) fn parse(name: DataName, words: Words<'_>) -> Result<DataCommand<'_>> {
+    use DataCommand::Several;
+    use DataName::*;
+    let (word, rest) = (|index| words.get(index), words.from(1));
     let int = |index| integer(word(index)).ok_or_else(not_an_integer);
-    let read = |shape| key(word(1)).map(|key| vec![Operation::read(key, shape)]);
-    let (operations, answer_as) = match (name, words.len()) {
-        (b"GETEX", 2) => return Ok(Some(DataCommand::Get { key: key(word(1))? })),
-        (b"MGET" | b"MGETPXAT", 2..) => {
-            let (keys, shows_expiry) = (keys(rest, 1)?, name == b"MGETPXAT");
-            return Ok(Some(DataCommand::MGet { keys, shows_expiry }));
-        }
-        (b"DEL" | b"UNLINK", 2..) => {
-            (keys(rest, 1)?.iter().map(Operation::delete).collect(), AnswerAs::Sum)
-        }
-        (b"EXISTS", 2..) => {
-            let exists = |key| Operation::read(key, Shape::Count);
-            (keys(rest, 1)?.iter().map(exists).collect(), AnswerAs::Sum)
-        }
-        (b"MSET" | b"MSETNX", 3..) if rest.len().is_multiple_of(2) => {
-            rest.iter().skip(1).step_by(2).try_for_each(|word| value(word).map(drop))?;
-            let pairs = keys(rest, 2)?.pairs();
-            match name {
-                b"MSET" => {
-                    (pairs.map(|(key, it)| Operation::put(key, it)).collect(), AnswerAs::Done)
-                }
-                _ => (put_new(pairs).collect(), AnswerAs::IsDone),
-            }
-        }
-        (b"FLUSHALL" | b"FLUSHDB", 1..=2) => {
-            if let Some(option) = rest.iter().next()
-                && ![&b"ASYNC"[..], b"SYNC"].iter().any(|it| option.eq_ignore_ascii_case(it))
-            {
-                return Err(unsupported_option(word(0), option));
-            }
-            if name == b"FLUSHDB" {
-                return Ok(Some(DataCommand::FlushDb));
-            }
-            (vec![Operation::FLUSH], AnswerAs::Done)
-        }
-        (b"GETRANGE", 4) => (read(Shape::Old)?, AnswerAs::Range(int(2)?, int(3)?)),
-        (b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME", 2) => {
-            let (in_ms, is_time) = (name.starts_with(b"P"), name.ends_with(b"TIME"));
-            (read(Shape::Expiry)?, AnswerAs::Expiry { in_ms, is_time })
-        }
-        (b"STRLEN", 2) => (read(Shape::Length)?, AnswerAs::First),
-        (b"TYPE", 2) => (read(Shape::Count)?, AnswerAs::Type),
-        _ => return Ok(change(name, words)?.map(DataCommand::Change)),
+    let read_each = |shape| rest.iter().map(|key| Operation::read(key, shape)).collect();
+    let read = |shape, answer_as| Several(vec![Operation::read(word(1), shape)], answer_as);
+    let change = |action| DataCommand::Change(Operation { key: word(1), action });
+    let set = |word, expiry, must_exist, answer| {
+        value(word).map(|value| change(Action::Set { value, expiry, must_exist, answer }))
     };
-    Ok(Some(DataCommand::Several(operations, answer_as)))
+    let expire = |expiry, only| change(Action::SetExpiry { expiry, only, answer: Shape::Count });
+    Ok(match name {
+        GET | GETEX if words.len() == 2 => DataCommand::Get { key: word(1) },
+        GET | GETEX => change(get_and_expire(words.from(2))?),
+        MGET | MGETPXAT => DataCommand::MGet { keys: rest, shows_expiry: name == MGETPXAT },
+        GETRANGE => read(Shape::Old, AnswerAs::Range(int(2)?, int(3)?)),
+        STRLEN => read(Shape::Length, AnswerAs::First),
+        TYPE => read(Shape::Count, AnswerAs::Type),
+        EXISTS => Several(read_each(Shape::Count), AnswerAs::Sum),
+        TTL | PTTL | EXPIRETIME | PEXPIRETIME => {
+            let in_ms = matches!(name, PTTL | PEXPIRETIME);
+            read(Shape::Expiry, AnswerAs::Expiry { in_ms, is_time: !matches!(name, TTL | PTTL) })
+        }
+        PUT | SET => change(set_with_options(words)?),
+        SETNX => set(word(2), Expiry::Never, Some(false), Shape::Count)?,
+        GETSET => set(word(2), Expiry::Never, None, Shape::Old)?,
+        SETEX | PSETEX => set(word(3), new_expiry(word(0), word(2), word(0))?, None, Shape::Done)?,
+        MSET | MSETNX if !rest.len().is_multiple_of(2) => return Err(no_such_command(words)),
+        MSET | MSETNX => {
+            rest.pairs().try_for_each(|(_, word)| value(word).map(drop))?;
+            let puts = rest.pairs().map(|(key, value)| Operation::put(key, value));
+            match name {
+                MSET => Several(puts.collect(), AnswerAs::Done),
+                _ => Several(put_new(rest.pairs()).collect(), AnswerAs::IsDone),
+            }
+        }
+        DELETE => change(Action::Delete { only: None, answer: Shape::Done }),
+        GETDEL => change(Action::Delete { only: None, answer: Shape::Old }),
+        DELIFEQ => change(Action::Delete { only: Some(value(word(2))?), answer: Shape::Count }),
+        DEL | UNLINK => Several(rest.iter().map(Operation::delete).collect(), AnswerAs::Sum),
+        FLUSHDB => check_flush(words).map(|()| DataCommand::FlushDb)?,
+        FLUSHALL => check_flush(words).map(|()| Several(vec![Operation::FLUSH], AnswerAs::Done))?,
+        EXPIRE | PEXPIRE | EXPIREAT | PEXPIREAT => {
+            let only = expiry_condition(words.from(3))?;
+            expire(any_expiry(word(0), word(2), word(0))?, only)
+        }
+        PERSIST => expire(Expiry::Never, ExpiryCondition::Some),
+        INCR => change(Action::Add(1)),
+        DECR => change(Action::Add(-1)),
+        INCRBY => change(Action::Add(int(2)?)),
+        DECRBY if int(2)? == i64::MIN => return Err(Error::refused("decrement would overflow")),
+        DECRBY => change(Action::Add(-int(2)?)),
+        INCRBYFLOAT => decimal_sum(b"0", word(2)).map(|_| change(Action::AddDecimal(word(2))))?,
+        APPEND => change(Action::Append(value(word(2))?)),
+        SETRANGE if int(2)? < 0 => return Err(Error::refused("offset is out of range")),
+        SETRANGE => change(Action::SetRange { offset: int(2)? as usize, value: value(word(3))? }),
+    })
 }
 
-/// Parses a command that changes one key. `name` is in capitals. Returns `None` for every other
-/// command.
-fn change<'a>(name: &[u8], words: Words<'a>) -> Result<Option<Operation<'a>>> {
-    let word = |index| words.get(index);
-    let int = |index| integer(word(index)).ok_or_else(not_an_integer);
-    let (count, never) = (Shape::Count, Expiry::Never);
-    let set = |word, expiry, must_exist, answer| {
-        value(word).map(|value| Action::Set { value, expiry, must_exist, answer })
-    };
-    let action = match (name, words.len()) {
-        (b"SET", 4..) => return set_with_options(words).map(Some),
-        (b"PUT", 4..) => return Err(unsupported_option(word(0), word(3))),
-        (b"DELETE", 2) => Action::Delete { only: None, answer: Shape::Done },
-        (b"GETDEL", 2) => Action::Delete { only: None, answer: Shape::Old },
-        (b"DELIFEQ", 3) => Action::Delete { only: Some(value(word(2))?), answer: count },
-        (b"SETNX", 3) => set(word(2), never, Some(false), count)?,
-        (b"GETSET", 3) => set(word(2), never, None, Shape::Old)?,
-        (b"SETEX" | b"PSETEX", 4) => {
-            set(word(3), new_expiry(name, word(2), word(0))?, None, Shape::Done)?
-        }
-        (b"GETEX", 3..) => get_and_expire(words.from(2))?,
-        (b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT", 3..) => {
-            let only = expiry_condition(words.from(3))?;
-            Action::SetExpiry { expiry: any_expiry(name, word(2), word(0))?, only, answer: count }
-        }
-        (b"PERSIST", 2) => {
-            Action::SetExpiry { expiry: never, only: ExpiryCondition::Some, answer: count }
-        }
-        (b"INCR", 2) => Action::Add(1),
-        (b"DECR", 2) => Action::Add(-1),
-        (b"INCRBY", 3) => Action::Add(int(2)?),
-        (b"DECRBY", 3) => Action::Add(
-            int(2)?.checked_neg().ok_or_else(|| Error::refused("decrement would overflow"))?,
-        ),
-        (b"INCRBYFLOAT", 3) => {
-            decimal_sum(b"0", word(2))?;
-            Action::AddDecimal(word(2))
-        }
-        (b"APPEND", 3) => Action::Append(value(word(2))?),
-        (b"SETRANGE", 4) => {
-            let offset = usize::try_from(int(2)?);
-            let offset = offset.map_err(|_| Error::refused("offset is out of range"))?;
-            Action::SetRange { offset, value: value(word(3))? }
-        }
-        _ => return Ok(None),
-    };
-    Ok(Some(Operation { key: key(word(1))?, action }))
+/// `FLUSHALL [ASYNC|SYNC]`: both are the same here.
+fn check_flush(words: Words<'_>) -> Result<()> {
+    match words.len() {
+        1 => Ok(()),
+        2 if matches!(&*words.get(1).to_ascii_uppercase(), b"ASYNC" | b"SYNC") => Ok(()),
+        2 => Err(unsupported_option(words.get(0), words.get(1))),
+        _ => Err(no_such_command(words)),
+    }
 }
 
 /// `SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`
-fn set_with_options(words: Words<'_>) -> Result<Operation<'_>> {
-    let (key, value) = (key(words.get(1))?, value(words.get(2))?);
+fn set_with_options(words: Words<'_>) -> Result<Action<'_>> {
+    let value = value(words.get(2))?;
     let (mut must_exist, mut answer, mut options) = (None, Shape::Done, words.from(3).iter());
     let (mut unit, mut time): (&[u8], &[u8]) = (b"", b"");
     while let Some(option) = options.next() {
@@ -242,7 +213,7 @@ fn set_with_options(words: Words<'_>) -> Result<Operation<'_>> {
         b"KEEPTTL" => Expiry::Keep,
         _ => new_expiry(unit, time, b"set")?,
     };
-    Ok(Operation { key, action: Action::Set { value, expiry, must_exist, answer } })
+    Ok(Action::Set { value, expiry, must_exist, answer })
 }
 
 /// `GETEX key EX s|PX ms|EXAT s|PXAT ms|PERSIST`
@@ -266,35 +237,24 @@ fn get_and_expire(options: Words<'_>) -> Result<Action<'_>> {
 /// The condition of `EXPIRE` and similar commands on the old expiry: `[NX|XX|GT|LT]`, of which `XX`
 /// may be combined with `GT` or `LT`.
 fn expiry_condition(options: Words<'_>) -> Result<ExpiryCondition> {
-    let mut only = ExpiryCondition::Any;
-    for option in options.iter() {
-        only = match (only, option.to_ascii_uppercase().as_slice()) {
-            (ExpiryCondition::Any | ExpiryCondition::None, b"NX") => ExpiryCondition::None,
-            (ExpiryCondition::Any | ExpiryCondition::Some, b"XX") => ExpiryCondition::Some,
-            // A value without an expiry never gets a later one.
-            (ExpiryCondition::Any | ExpiryCondition::Some | ExpiryCondition::Later, b"GT") => {
-                ExpiryCondition::Later
-            }
-            (ExpiryCondition::Later, b"XX") => ExpiryCondition::Later,
-            (ExpiryCondition::Any | ExpiryCondition::Sooner, b"LT") => ExpiryCondition::Sooner,
-            (ExpiryCondition::Some | ExpiryCondition::SomeSooner, b"LT") => {
-                ExpiryCondition::SomeSooner
-            }
-            (ExpiryCondition::Sooner | ExpiryCondition::SomeSooner, b"XX") => {
-                ExpiryCondition::SomeSooner
-            }
-            (ExpiryCondition::None, b"XX" | b"GT" | b"LT") | (_, b"NX") => {
-                let message = "NX and XX, GT or LT options at the same time are not compatible";
-                return Err(Error::refused(message));
-            }
-            (_, b"GT" | b"LT") => {
-                let message = "GT and LT options at the same time are not compatible";
-                return Err(Error::refused(message));
-            }
-            _ => return Err(Error::refused(format!("Unsupported option {}", shortened(option)))),
-        }
+    let words: Vec<Vec<u8>> = options.iter().map(<[u8]>::to_ascii_uppercase).collect();
+    let known = [b"NX", b"XX", b"GT", b"LT"];
+    if let Some(at) = words.iter().position(|word| !known.iter().any(|it| word == it)) {
+        return Err(Error::refused(format!("Unsupported option {}", shortened(options.get(at)))));
     }
-    Ok(only)
+    let clash =
+        |these| Error::refused(format!("{these} options at the same time are not compatible"));
+    match known.map(|name| words.iter().any(|word| word == name)) {
+        [false, false, false, false] => Ok(ExpiryCondition::Any),
+        [true, false, false, false] => Ok(ExpiryCondition::None),
+        [true, ..] => Err(clash("NX and XX, GT or LT")),
+        [.., true, true] => Err(clash("GT and LT")),
+        // A value without an expiry never gets a later one, so `XX` adds nothing.
+        [.., true, false] => Ok(ExpiryCondition::Later),
+        [_, true, _, true] => Ok(ExpiryCondition::SomeSooner),
+        [.., true] => Ok(ExpiryCondition::Sooner),
+        _ => Ok(ExpiryCondition::Some),
+    }
 }
 
 /// Longest relative time, in milliseconds. A longer one could overflow when the current time is
@@ -335,12 +295,6 @@ pub(super) fn key(word: &[u8]) -> Result<&[u8]> {
         1..=KEY_BYTES_MAX => Ok(word),
         len => Err(Error::refused(format!("key too long: {len} bytes, at most {KEY_BYTES_MAX}"))),
     }
-}
-
-/// Checks every `step`-th word as a key.
-fn keys(words: Words<'_>, step: usize) -> Result<Words<'_>> {
-    words.iter().step_by(step).try_for_each(|word| key(word).map(drop))?;
-    Ok(words)
 }
 
 #[inline]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::command::operation::together::{check_together, evaluate_all};
 use crate::command::operation::{Answer, Current, Expiry, Operation};
-use crate::command::{Command, DataCommand, row};
+use crate::command::{Command, DataCommand, OtherName, row};
 use crate::dates::now_in_words;
 use crate::error::{Error, Result};
 use crate::node::databases::placed;
@@ -68,13 +68,15 @@ impl<'n> Touched<'n> {
                 self.has_failed |= answer.is_err();
                 answer?
             }
-            Ok(Command::Other("SELECT", words)) => match self.node.selected(words.get(1)) {
-                Err(error) => Answer::Refused(error.to_string()),
-                Ok(database) => {
-                    self.database = database;
-                    Answer::Done
+            Ok(Command::Other(OtherName::SELECT, words)) => {
+                match self.node.selected(words.get(1)) {
+                    Err(error) => Answer::Refused(error.to_string()),
+                    Ok(database) => {
+                        self.database = database;
+                        Answer::Done
+                    }
                 }
-            },
+            }
             // `TIME` is the only other command that scripts have.
             Ok(_) => now_in_words().into_iter().collect(),
             Err(error) => Answer::Refused(error.to_string()),

@@ -1,21 +1,17 @@
 //! Executes commands that are not about keys by their name, such as `INFO` and `MULTI`.
 
 use super::execute::Executor;
-use super::handshake::{checked_name, config_set, settings};
+use super::handshake::checked_name;
 use super::info::text_of;
 use super::session::{Outcome, Replies, Session};
-use super::transaction::Transaction;
 use super::{about_commands, cluster, info};
+use crate::command::OtherName::{self, *};
 use crate::command::operation::Answer;
-use crate::command::{
-    NAME_BYTES_MAX, Words, no_such_command, no_such_subcommand, number, unsupported_option,
-    upper_case,
-};
+use crate::command::{Words, no_such_command, no_such_subcommand, number, unsupported_option};
 use crate::dates::now_in_words;
 use crate::error::{Error, Result};
 use crate::glob::PATTERN_BYTES_MAX;
 use crate::node::replicator::Order;
-use crate::node::transaction::Watched;
 use crate::numbers::not_an_integer;
 use crate::scripts;
 
@@ -25,117 +21,72 @@ const SCAN_COUNT: usize = 10;
 impl Executor<'_> {
     /// Executes a command that is not about keys, and writes its reply. Its row allows this number
     /// of words.
-    pub(super) fn on_other(&mut self, name: &str, words: Words) -> Result<Outcome> {
-        let mut upper = [0; NAME_BYTES_MAX];
-        // What a command with subcommands does.
-        let second = upper_case(words.iter().nth(1).unwrap_or_default(), &mut upper);
-        let mut outcome = Outcome::Continue;
-        match (name, second, words.len()) {
-            ("SHUTDOWN", _, 1) | ("SHUTDOWN", b"SAVE" | b"NOSAVE" | b"NOW" | b"FORCE", 2) => {
-                return Ok(Outcome::ShutDown);
-            }
-            ("WAIT", ..) => {
-                let no_time = || Error::refused("timeout is not an integer or out of range");
-                let peers = number(words.get(1)).ok_or_else(not_an_integer)?;
-                let timeout_ms = number(words.get(2)).ok_or_else(no_time)?;
-                return Ok(Outcome::Wait { peers, timeout_ms });
-            }
-            ("CLIENT", b"REPLY", 3) => return self.choose_replies(words.get(2)),
-            ("EXEC", ..) if self.session.transaction.is_open => {
-                self.exec()?;
-                return Ok(Outcome::Continue);
-            }
-            ("QUIT", ..) => outcome = Outcome::Close,
-            _ => {}
-        }
-        let answer = self.about_connection((name, second), words)?;
-        self.reply.answer(&answer);
-        Ok(outcome)
-    }
-
-    /// Executes a command about the connection and its transaction.
-    fn about_connection(&mut self, name: (&str, &[u8]), words: Words) -> Result<Answer> {
-        let Executor { node, session, reply } = self;
-        let word = |index| words.get(index);
-        match (name.0, name.1, words.len()) {
-            ("PING", _, 1) => return Ok(Answer::Word("PONG".into())),
-            ("PING", _, 2) | ("ECHO", ..) => return Ok(Answer::Value(word(1).into())),
-            ("HELLO", ..) => return self.hello(words.from(1)),
-            ("AUTH", _, 2) => self.authenticate(None, word(1))?,
-            ("AUTH", _, 3) => self.authenticate(Some(word(1)), word(2))?,
-            ("CLIENT", b"ID", 2) => return Ok(Answer::Integer(session.id as i64)),
-            ("CLIENT", b"INFO", 2) => return Ok(Answer::Text(node.clients.list(Some(session.id)))),
-            ("CLIENT", b"GETNAME", 2) => return Ok(node.clients.name(session.id)),
-            ("CLIENT", b"SETNAME", 3) => node.clients.rename(session.id, checked_name(word(2))?),
-            ("SELECT", ..) => session.select(node.selected(word(1))?, node),
-            ("READONLY" | "READWRITE", ..) => {
-                session.batch.marks.is_read_only = name.0 == "READONLY";
-            }
-            ("MULTI", ..) if !session.transaction.is_open => session.transaction.is_open = true,
-            ("MULTI", ..) => return Err(Error::refused("MULTI calls can not be nested")),
-            ("EXEC", ..) => return Err(Error::refused("EXEC without MULTI")),
-            ("DISCARD", ..) if session.transaction.is_open => {
-                session.transaction = Transaction::default();
-            }
-            ("DISCARD", ..) => return Err(Error::refused("DISCARD without MULTI")),
-            // A client that watches a key relies on `EXEC` to notice a change. So a node that
-            // executes no transactions refuses `WATCH`, before the client does its work.
-            ("WATCH", ..) if !session.transaction.is_open => {
-                let (keys, watched) = (words.from(1).iter(), &mut session.transaction.watched);
-                node.watch(keys, watched, &mut session.batch)?;
-            }
-            ("WATCH", ..) => return Err(Error::refused("WATCH inside MULTI is not allowed")),
-            ("UNWATCH", ..) => session.transaction.watched = Watched::default(),
-            ("RESET", ..) => {
-                session.reset(node);
-                reply.form = session.form;
-                return Ok(Answer::Word("RESET".into()));
-            }
-            ("QUIT", ..) | ("CLIENT", b"SETINFO", 4) | ("FUNCTION", b"FLUSH", 2) => {}
-            _ => return self.about_node(name, words),
-        }
-        Ok(Answer::Done)
-    }
-
-    /// Executes a command about the node and its data.
-    fn about_node(&mut self, name: (&str, &[u8]), words: Words) -> Result<Answer> {
+    pub(super) fn on_other(&mut self, name: OtherName, words: Words) -> Result<Outcome> {
         let Executor { node, session, .. } = self;
         let (word, batch) = (|index| words.get(index), &mut session.batch);
-        match (name.0, name.1, words.len()) {
-            ("PEER", b"FORGET", 3) => node.order(Order::Forget, text_of(word(2))?)?,
-            ("PEER", ..) => return self.on_peer(words),
-            ("PARTITION", ..) => node.order(Order::Cut, text_of(word(1))?)?,
-            ("HEAL", ..) => node.order(Order::Heal, "*")?,
-            ("PEERS", ..) => return Ok(info::peers(&node.peers())),
-            ("INFO", ..) => {
-                let text = info::info(node, session.address, words.from(1), batch);
-                return Ok(Answer::Text(text));
+        // What a command with subcommands does. None of them has a longer name.
+        let second = words.iter().nth(1).filter(|it| it.len() <= 16).unwrap_or_default();
+        let second = &*second.to_ascii_uppercase();
+        let answer: Answer = match (name, second, words.len()) {
+            (PING, _, 1) => Answer::Word("PONG".into()),
+            (PING, _, 2) | (ECHO, ..) => Answer::Value(word(1).into()),
+            (TIME, ..) => now_in_words().into_iter().collect(),
+            (HELLO, ..) => self.hello(words.from(1))?,
+            (AUTH, _, 2) => self.authenticate(None, word(1))?.into(),
+            (AUTH, _, 3) => self.authenticate(Some(word(1)), word(2))?.into(),
+            (SELECT, ..) => session.select(node.selected(word(1))?, node).into(),
+            (READONLY | READWRITE, ..) => {
+                batch.marks.is_read_only = name == READONLY;
+                Answer::Done
             }
-            ("TIME", ..) => return Ok(now_in_words().into_iter().collect()),
-            ("DBSIZE", ..) => return Ok(Answer::Integer(node.count_keys(batch)? as i64)),
-            ("KEYS", ..) => {
-                let keys = node.keys(pattern(word(1))?, batch)?.into_iter();
-                return Ok(keys.map(|key| Answer::Value(key.into())).collect());
+            (RESET, ..) => {
+                session.reset(node);
+                self.reply.form = session.form;
+                Answer::Word("RESET".into())
             }
-            ("SCAN", ..) => return self.scan(words),
-            ("EVAL" | "EVALSHA" | "SCRIPT", ..) => {
-                return Ok(scripts::shown(scripts::answer(words, node, batch)?));
+            (CLIENT, b"ID", 2) => Answer::Integer(session.id as i64),
+            (CLIENT, b"INFO", 2) => Answer::Text(node.clients.list(Some(session.id))),
+            (CLIENT, b"LIST", 2) => Answer::Text(node.clients.list(None)),
+            (CLIENT, b"GETNAME", 2) => node.clients.name(session.id),
+            (CLIENT, b"SETNAME", 3) => {
+                node.clients.rename(session.id, checked_name(word(2))?).into()
             }
-            ("CLIENT", b"LIST", 2) => return Ok(Answer::Text(node.clients.list(None))),
-            ("COMMAND", question, _) => return about_commands::answer(question, words),
-            ("CONFIG", b"GET", 3..) => return Ok(self.config_get(words.from(2))),
-            ("CONFIG", b"SET", 4..) if words.len().is_multiple_of(2) => {
-                config_set(words.from(2), &settings(node, session))?;
+            (CLIENT, b"REPLY", 3) => return self.choose_replies(word(2)),
+            (QUIT, ..) | (CLIENT, b"SETINFO", 4) | (FUNCTION, b"FLUSH", 2) => Answer::Done,
+            (EXEC, ..) => return self.exec().map(|()| Outcome::Continue),
+            (MULTI | DISCARD | WATCH | UNWATCH, ..) => self.on_transaction(name, words)?.into(),
+            (EVAL | EVALSHA | SCRIPT, ..) => scripts::shown(scripts::answer(words, node, batch)?),
+            (DBSIZE, ..) => Answer::Integer(node.count_keys(batch)? as i64),
+            (KEYS, ..) => values(node.keys(pattern(word(1))?, batch)?),
+            (SCAN, ..) => self.scan(words)?,
+            (WAIT, ..) => {
+                let no_time = || Error::refused("timeout is not an integer or out of range");
+                let peers = number(word(1)).ok_or_else(not_an_integer)?;
+                let timeout_ms = number(word(2)).ok_or_else(no_time)?;
+                return Ok(Outcome::Wait { peers, timeout_ms });
             }
-            ("CONFIG", b"RESETSTAT", 2) => node.metrics.reset(),
-            ("ASKING", ..) => cluster::check_enabled(node)?,
-            ("CLUSTER", question, _) => return self.cluster(question, words),
-            ("ROLE", ..) => return Ok(self.role()),
-            ("SHUTDOWN", _, 2) => return Err(unsupported_option(word(0), word(1))),
-            ("AUTH" | "PING" | "SHUTDOWN", ..) => return Err(no_such_command(words)),
-            _ => return Err(no_such_subcommand(words)),
-        }
-        Ok(Answer::Done)
+            (INFO, ..) => Answer::Text(info::info(node, session.address, words.from(1), batch)),
+            (PEERS, ..) => info::peers(&node.peers()),
+            (PEER, b"FORGET", 3) => node.order(Order::Forget, text_of(word(2))?)?.into(),
+            (PEER, ..) => self.on_peer(words)?,
+            (PARTITION, ..) => node.order(Order::Cut, text_of(word(1))?)?.into(),
+            (HEAL, ..) => node.order(Order::Heal, "*")?.into(),
+            (COMMAND, ..) => about_commands::answer(second, words)?,
+            (CONFIG, b"GET", 3..) => self.config_get(words.from(2)),
+            (CONFIG, b"SET", len @ 4..) if len % 2 == 0 => self.config_set(words.from(2))?.into(),
+            (CONFIG, b"RESETSTAT", 2) => node.metrics.reset().into(),
+            (ASKING, ..) => cluster::check_enabled(node)?.into(),
+            (CLUSTER, ..) => self.cluster(second, words)?,
+            (ROLE, ..) => self.role(),
+            (SHUTDOWN, _, 1) | (SHUTDOWN, b"SAVE" | b"NOSAVE" | b"NOW" | b"FORCE", 2) => {
+                return Ok(Outcome::ShutDown);
+            }
+            (SHUTDOWN, _, 2) => return Err(unsupported_option(word(0), word(1))),
+            (AUTH | PING | SHUTDOWN, ..) => return Err(no_such_command(words)),
+            (CLIENT | CONFIG | FUNCTION, ..) => return Err(no_such_subcommand(words)),
+        };
+        self.reply.answer(&answer);
+        Ok(if name == QUIT { Outcome::Close } else { Outcome::Continue })
     }
 
     /// A request of another node.
@@ -194,9 +145,12 @@ impl Executor<'_> {
         // An empty pattern matches no key.
         let pattern = if has_type { matching } else { Some(&b""[..]) };
         let page = self.node.scan(cursor, count, pattern, &mut self.session.batch)?;
-        let keys = page.keys.into_iter().map(|key| Answer::Value(key.into())).collect();
-        Ok(Answer::List(vec![page.next.to_string().into(), keys]))
+        Ok(Answer::List(vec![page.next.to_string().into(), values(page.keys)]))
     }
+}
+
+fn values(keys: Vec<Box<[u8]>>) -> Answer {
+    keys.into_iter().map(|key| Answer::Value(key.into())).collect()
 }
 
 /// Checks a pattern for keys.
