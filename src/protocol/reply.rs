@@ -17,7 +17,10 @@ impl Reply<'_> {
     /// `OK`.
     #[inline]
     pub fn ok(&mut self) {
-        self.word("OK");
+        match self.form {
+            Form::Lines => self.word("OK"),
+            _ => self.out.extend_from_slice(b"+OK\r\n"),
+        }
     }
 
     fn word(&mut self, word: &str) {

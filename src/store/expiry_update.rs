@@ -37,7 +37,6 @@
 //! values of less than [`VALUE_BYTES_MIN`]: a release that does not know expiry updates refuses a
 //! log with one, and small values are not worth that.
 
-use super::digest::{key_hash, shard_of};
 use super::record::{EXPIRY_FOLLOWS, EXPIRY_UPDATE, Entry, HEADER_BYTES, Record, successive};
 use super::shard::Shard;
 use super::version::Version;
@@ -130,9 +129,7 @@ impl KeyValueStore {
         if !is_expiry_update {
             return Some(self.merge(record, journal));
         }
-        let hash = key_hash(record.key);
-        let index = shard_of(hash);
-        let mut shard = self.lock(index);
+        let (hash, mut shard) = self.lock_key(record.key);
         let old = shard.take(hash, record.key)?;
         let is_known = old.version() >= record.version;
         let is_same = |value: &[u8]| record.value == Some(&value_hash(value).to_le_bytes());
@@ -173,7 +170,7 @@ mod tests {
                 self.log.push(record.into());
                 0
             };
-            self.store.update(key, change, || true, |_| version, journal);
+            self.store.update(key, change, || true, |_, _| version, journal);
         }
 
         fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {

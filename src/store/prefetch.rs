@@ -58,8 +58,8 @@ impl KeyValueStore {
             wanted.get(index).and_then(|(_, shard)| self.shards[*shard].0.try_lock().ok())
         });
         for ((key, _), shard) in wanted.iter().zip(&shards) {
-            let found = shard.as_ref().and_then(|shard| shard.map.get_key_value(*key));
-            black_box(found.and_then(|(entry, ())| entry.bytes().last().copied()));
+            let found = shard.as_ref().and_then(|shard| shard.get(key));
+            black_box(found.and_then(|entry| entry.bytes().last().copied()));
         }
     }
 

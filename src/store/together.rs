@@ -40,7 +40,7 @@ impl Together<'_> {
 
     /// The record of a key, value or tombstone.
     pub fn get(&mut self, key: &[u8]) -> Option<Record<'_>> {
-        self.shard(key_hash(key)).map.get_key_value(key).map(|(entry, ())| entry.record())
+        self.shard(key_hash(key)).get(key).map(Entry::record)
     }
 
     /// The highest log position of the shards.

@@ -185,7 +185,7 @@ impl World {
             Version { time, origin: node.run_id }
         };
         let keeps = || node.manager.keeps_tombstones();
-        node.store.update(key.as_bytes(), change, keeps, stamp, |_| 0);
+        node.store.update(key.as_bytes(), change, keeps, |floor, _| stamp(floor), |_| 0);
         trace(|| format!("{} {index} takes {key}, {deletes}", self.cluster.network.now_ms));
         true
     }

@@ -149,7 +149,8 @@ impl Driver {
             None => Change::Nothing,
         };
         let journal = |record: &[u8]| self.log.append(record);
-        if self.store.update(key.as_bytes(), change, || false, stamp, journal).won {
+        if self.store.update(key.as_bytes(), change, || false, |floor, _| stamp(floor), journal).won
+        {
             self.history.push((key.into(), live(&self.store).remove(key)));
         }
     }
