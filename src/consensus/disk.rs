@@ -222,7 +222,7 @@ impl FoundState {
         let entries = self.log.from(0, usize::MAX);
         self.log.forget(self.ground.committed, self.bytes_kept);
         for entry in entries.iter().take_while(|entry| entry.index <= self.log.base.index) {
-            entry.changes().for_each(|change| change.apply(store));
+            entry.changes().for_each(|change| store.apply(&change));
             if let Payload::Members(members) = &entry.payload {
                 self.ground.members = Arc::clone(members);
             }
@@ -253,7 +253,7 @@ impl FoundState {
         if last.index + 1 < entry.index {
             warn!("salvage: the entries {} to {} are lost", last.index + 1, entry.index - 1);
             let left = known.iter().filter(|it| it.index <= last.index);
-            left.flat_map(|it| it.changes()).for_each(|change| change.apply(store));
+            left.flat_map(|it| it.changes()).for_each(|change| store.apply(&change));
             let base = EntryId { index: entry.index - 1, term: log.base.term };
             *log = Log::recovered(base, Vec::new());
         }

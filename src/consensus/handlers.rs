@@ -7,21 +7,55 @@ use log::{info, trace};
 
 use super::Consensus;
 use super::core::follower::LOST;
-use super::core::messages::{AppendRequest, VoteRequest};
+use super::core::messages::{AppendRequest, VoteRequest, all};
+use super::core::replica::Replica;
 use super::core::snapshot_transfer::State;
 use crate::command::operation::Answer;
 use crate::error::{Error, Result};
 use crate::locks::lock;
+use crate::peers::hello::other_way;
 use crate::peers::inbound::Greeted;
+use crate::peers::requests::PeerRequest;
 use crate::store::KeyValueStore;
 use crate::store::record::decode_all;
 use crate::store::version::wall_clock_ms;
 
 impl Consensus {
-    /// Handles `PEER APPEND`. Returns the reply when the entries are on disk (rule 2).
-    pub fn append(&self, from: &Greeted, numbers: [u64; 6], entries: &[u8]) -> Result<[u64; 4]> {
+    /// Answers a request of another node. This one appends the writes of a follower's clients only
+    /// if it `takes_writes`: it may be stopping, or its disk may fail.
+    pub fn answer(
+        &self,
+        from: &Greeted,
+        request: PeerRequest,
+        takes_writes: impl Fn() -> bool,
+    ) -> Result<Answer> {
         from.check_current()?;
-        let request = AppendRequest::decode(numbers, entries)?;
+        let (name, numbers, body) = match request {
+            PeerRequest::Agree { name, numbers, body } => (name, numbers, body.unwrap_or_default()),
+            PeerRequest::Merge(records) => ("MERGE", Vec::new(), records),
+            _ => return Err(other_way()),
+        };
+        let numbers = match name {
+            "APPEND" => self.append(from, AppendRequest::decode(all(numbers)?, &body)?)?.to_vec(),
+            "VOTE" => self.vote(from, VoteRequest::decode(all(numbers)?))?.to_vec(),
+            "MERGE" => vec![from.while_current(|| self.merge(from.id(), &body))?, 0],
+            "INSTALL" => {
+                let state = State::decode(all(numbers)?, &body)?;
+                from.while_current(|| self.install(from.id(), state).map(|()| Vec::new()))?
+            }
+            "FORWARD" | "REMOVE" => {
+                let proposals = if takes_writes() { &body[..] } else { &[] };
+                return self.forwarded(from, name == "REMOVE", all(numbers)?, proposals);
+            }
+            _ => return Err(other_way()),
+        };
+        // Rule 1. The reply may carry a later term than the request, or a vote.
+        self.save_term()?;
+        Ok(numbers.into_iter().collect())
+    }
+
+    /// Handles `PEER APPEND`. Returns the reply when the entries are on disk (rule 2).
+    fn append(&self, from: &Greeted, request: AppendRequest) -> Result<[u64; 4]> {
         let id = from.id();
         let outcome = self.with(|replica| {
             replica.begin_handling();
@@ -52,18 +86,12 @@ impl Consensus {
         if !request.entries.is_empty() {
             trace!("entries up to {} of the leader are on the disk", request.last_named());
         }
-        // Rule 1. The reply may carry a later term than the request.
-        self.save_term()?;
         Ok(reply.numbers())
     }
 
     /// Handles `PEER VOTE`.
-    pub fn vote(&self, from: &Greeted, numbers: [u64; 4]) -> Result<[u64; 2]> {
-        from.check_current()?;
-        let request = VoteRequest::decode(numbers);
-        let id = from.id();
-        let reply = self.with(|replica| replica.handle_vote(id, &request))?;
-        self.save_term()?;
+    fn vote(&self, from: &Greeted, request: VoteRequest) -> Result<[u64; 2]> {
+        let reply = self.with(|replica| replica.handle_vote(from.id(), &request))?;
         if reply.is_granted && !request.is_trial {
             info!("votes for {} in term {}", from.introduction().address, reply.term);
         }
@@ -82,68 +110,48 @@ impl Consensus {
     }
 
     /// Handles `PEER MERGE`: applies records of the leader's store. Returns their count.
-    pub fn merge(&self, from: &Greeted, records: &[u8]) -> Result<u64> {
-        from.while_current(|| {
-            // While this lock is held, no log entry is applied.
-            let _applying = lock(&self.applying);
-            lock(&self.replica).check_receiving(from.id())?;
-            self.transfers.fetch_add(1, Ordering::SeqCst);
-            let mut count = 0;
-            let records = decode_all(records);
-            for record in self.store.prefetching(records, |it| it.map_or(&[], |it| it.key)) {
-                self.store.apply(&record?);
-                count += 1;
-            }
-            Ok(count)
-        })
+    fn merge(&self, from: u64, records: &[u8]) -> Result<u64> {
+        // While this lock is held, no log entry is applied.
+        let _applying = lock(&self.applying);
+        lock(&self.replica).check_receiving(from)?;
+        self.transfers.fetch_add(1, Ordering::SeqCst);
+        let records = self.store.prefetching(decode_all(records), |it| it.map_or(&[], |it| it.key));
+        records.map(|record| record.map(|record| self.store.apply(&record)).map(|()| 1)).sum()
     }
 
     /// Handles `PEER INSTALL`: the store now has the leader's state up to the entry `base`.
-    pub fn install(&self, from: &Greeted, base: [u64; 2], members: &[u8]) -> Result<()> {
-        let state = State::decode(base, members)?;
-        from.while_current(|| {
-            let _applying = lock(&self.applying);
-            let index = state.base.index;
-            // This counts as a transfer even if no record had to be merged: the store may be ahead
-            // of `base`.
-            self.transfers.fetch_add(1, Ordering::SeqCst);
-            if lock(&self.replica).install(from.id(), state)? {
-                info!("the leader's state up to entry {index} is here; writing it to the disk");
-            }
-            Ok(())
-        })
+    fn install(&self, from: u64, state: State) -> Result<()> {
+        let (_applying, index) = (lock(&self.applying), state.base.index);
+        // This counts as a transfer even if no record had to be merged: the store may be ahead of
+        // `base`.
+        self.transfers.fetch_add(1, Ordering::SeqCst);
+        if lock(&self.replica).install(from, state)? {
+            info!("the leader's state up to entry {index} is here; writing it to the disk");
+        }
+        Ok(())
     }
 
-    /// Handles `PEER REMOVE`: removes a member for a client of a follower.
-    pub fn remove(&self, from: &Greeted, id: u64) -> Result<(Vec<u64>, Vec<Answer>)> {
-        let reply =
-            from.while_current(|| self.with(|replica| replica.handle_remove(from.id(), id)))?;
-        self.save_term()?;
-        Ok(reply.encode())
-    }
-
-    /// Handles `PEER FORWARD`: appends the writes of a follower's clients, and returns a read index
-    /// for their reads. Unless `takes_writes`, it appends nothing: this node is stopping, or its
-    /// disk fails.
-    pub fn forwarded(
+    /// Handles what a follower asks for its clients: `PEER REMOVE` with the id of a member, or
+    /// `PEER FORWARD` with writes, and with 1 if it wants a read index.
+    fn forwarded(
         &self,
         from: &Greeted,
-        wants_read: bool,
-        proposals: &[u8],
-        takes_writes: bool,
-    ) -> Result<(Vec<u64>, Vec<Answer>)> {
-        let id = from.id();
-        let proposals = if takes_writes { proposals } else { &[] };
+        removes: bool,
+        [number]: [u64; 1],
+        writes: &[u8],
+    ) -> Result<Answer> {
+        let (id, wants_read, now_ms) = (from.id(), number == 1, wall_clock_ms());
+        let handle = |replica: &mut Replica| match removes {
+            true => replica.handle_remove(id, number),
+            false => replica.handle_forward(id, wants_read, writes, now_ms, &self.store),
+        };
         // Only the follower's newest connection may append. Otherwise, a write whose outcome is
         // unknown could be appended after a later write of the same client.
-        let reply = from.while_current(|| {
-            let (now_ms, store) = (wall_clock_ms(), &*self.store);
-            self.with(|replica| replica.handle_forward(id, wants_read, proposals, now_ms, store))
-        })?;
+        let (numbers, answers) = from.while_current(|| self.with(handle))?.encode();
         self.save_term()?;
         if wants_read {
             self.wake_links();
         }
-        Ok(reply.encode())
+        Ok(numbers.into_iter().map(Answer::from).chain([Answer::List(answers)]).collect())
     }
 }

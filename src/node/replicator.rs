@@ -19,7 +19,7 @@ use crate::command::operation::{Answer, Current, Operation};
 use crate::error::Result;
 use crate::peers::acceptor::Acceptor;
 use crate::peers::inbound::Greeted;
-use crate::peers::requests::Received;
+use crate::peers::requests::PeerRequest;
 use crate::store::version::Version;
 use crate::store::{KeyValueStore, Size};
 
@@ -128,7 +128,8 @@ pub trait Replicator: Debug + Send + Sync {
     fn compared(&self, peer: &Greeted, begins: bool) -> Result<&KeyValueStore>;
 
     /// Answers a request of a peer that only this replicator has.
-    fn answer(&self, context: &mut Context, peer: &Greeted, request: Received) -> Result<Answer>;
+    fn answer(&self, context: &mut Context, peer: &Greeted, request: PeerRequest)
+    -> Result<Answer>;
 }
 
 /// What an operator wants of another node.

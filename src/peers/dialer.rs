@@ -28,6 +28,7 @@ use super::conversation::{Conversation, Progress, Step, Target};
 use super::inbound::answered;
 use super::requests::{PeerReply, PeerRequest, refusal};
 use super::status::{PeerHandle, PeerState};
+use crate::command::number;
 use crate::error::{Error, Result};
 use crate::locks::lock;
 use crate::random::Random;
@@ -159,7 +160,9 @@ impl<C: Conversation> Dialer<C> {
         let taken = match (requests, &replies[..]) {
             ([PeerRequest::Version, PeerRequest::Time], [version, time]) => {
                 self.peer.set_version(version);
-                if let Some(ms) = time.as_number() {
+                if let PeerReply::Bytes(digits) = time
+                    && let Some(ms) = number::<u64>(digits)
+                {
                     // The peer looked at its clock at some time since. A right one never seems
                     // wrong, however slow the network is.
                     let clock = self.acceptor.clock();

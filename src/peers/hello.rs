@@ -15,6 +15,7 @@
 //! [`HELLO_BYTES_MAX`].
 
 use crate::addresses::{parse_cluster, parse_host_port, parse_id};
+use crate::command::Words;
 use crate::command::operation::Answer;
 use crate::config::BANS_MAX;
 use crate::error::{Error, Result};
@@ -125,6 +126,12 @@ impl Introduction {
         ]
     }
 
+    /// Parses the words after `PEER HELLO`.
+    pub(super) fn from_words(words: Words) -> Result<Introduction> {
+        let text: Option<Vec<&str>> = words.iter().map(|it| str::from_utf8(it).ok()).collect();
+        Introduction::parse(&text.ok_or_else(|| bad("not text"))?)
+    }
+
     /// Parses the words of a HELLO, which has no members and bans.
     pub fn parse(words: &[&str]) -> Result<Introduction> {
         if words.iter().map(|word| word.len()).sum::<usize>() > HELLO_BYTES_MAX {
@@ -176,16 +183,12 @@ impl Introduction {
 
     /// The answer to a HELLO: these words, the members, and the bans.
     pub fn answer(&self) -> Answer {
-        let words = |words: Vec<String>| {
-            Answer::List(words.into_iter().map(|word| Answer::Value(word.into())).collect())
-        };
         let members = self.members.iter().map(|(id, address, is_durable)| {
             let mark = if *is_durable { '@' } else { IN_MEMORY };
             format!("{id:016x}{mark}{address}")
         });
         let bans = self.bans.iter().map(|id| format!("{id:016x}"));
-        let (members, bans) = (words(members.collect()), words(bans.collect()));
-        Answer::List(vec![words(self.words()), members, bans])
+        Answer::List(vec![self.words().into_iter().collect(), members.collect(), bans.collect()])
     }
 
     /// Parses an answer: the ten words, the members, the bans.
@@ -245,15 +248,13 @@ fn bad(what: &str) -> Error {
     Error::refused(format!("PEER HELLO: {what}"))
 }
 
-fn strings<'r>(response: &'r Response) -> Option<Vec<&'r str>> {
-    let Response::Array(elements) = response else {
-        return None;
-    };
-    let text = |element: &'r Response| match element {
-        Response::Bulk(bytes) => std::str::from_utf8(bytes).ok(),
+fn strings(response: &Response) -> Option<Vec<&str>> {
+    let Response::Array(elements) = response else { return None };
+    let texts = elements.iter().map(|element| match element {
+        Response::Bulk(bytes) => str::from_utf8(bytes).ok(),
         _ => None,
-    };
-    elements.iter().map(text).collect()
+    });
+    texts.collect()
 }
 
 #[cfg(test)]

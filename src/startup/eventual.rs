@@ -1,7 +1,6 @@
 //! A node of an eventual cluster: it takes writes by itself, and sends them to the others later.
 //! Without members, such a node does what one that is alone does.
 
-use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use crate::node::{Node, PeerStatus, wall_clock_ms};
 use crate::peers::acceptor::Acceptor;
 use crate::peers::hello::other_way;
 use crate::peers::inbound::Greeted;
-use crate::peers::requests::Received;
+use crate::peers::requests::PeerRequest;
 use crate::replication::link::FULL_DISK;
 use crate::replication::{ReplicationManager, receive};
 use crate::store::digest::SHARDS;
@@ -115,30 +114,30 @@ impl Replicator for Eventual {
     }
 
     /// `PEER MERGE`: merges a batch of a peer's records, without forwarding them.
-    fn answer(&self, context: &mut Context, peer: &Greeted, request: Received) -> Result<Answer> {
+    fn answer(
+        &self,
+        context: &mut Context,
+        peer: &Greeted,
+        request: PeerRequest,
+    ) -> Result<Answer> {
         let node = context.node;
         let records = match request {
-            Received::Merge(records) => records,
-            Received::Stable([has_tombstones, dropped]) => {
+            PeerRequest::Merge(records) => records,
+            PeerRequest::Agree { name: "STABLE", numbers, .. } => {
                 peer.check_current()?;
                 // A full disk would refuse to store the claim, and the peer must know the reason.
                 node.check_writable(|| false).inspect_err(|_| peer.leave_values_out())?;
-                let numbers = self.0.claim_for_peer(peer.id(), has_tombstones == 1, dropped)?;
+                let numbers = self.0.claim_for_peer(peer.id(), numbers[0] == 1, numbers[1])?;
                 node.show_to_peer(0..SHARDS, context.marks)?;
-                let numbers = numbers.map(|number| Answer::Integer(number as i64));
-                return Ok(Answer::List(numbers.into()));
+                return Ok(numbers.into_iter().collect());
             }
             _ => return Err(other_way()),
         };
-        let merge = || {
+        peer.while_current(|| {
             let writable = node.check_writable(|| false);
-            let taken = match &writable {
-                Ok(()) => Cow::Borrowed(records),
-                Err(_) => {
-                    node.check_writable(|| true)?;
-                    Cow::Owned(deletes_among(records))
-                }
-            };
+            node.check_writable(|| true)?;
+            let len = records.len();
+            let taken = if writable.is_ok() { records } else { deletes_among(&records) };
             let journal = |record: &[u8]| node.journal(record);
             let latest = self.0.latest_taken();
             let merge = || receive::merge(&node.store, &node.clock, &taken, latest, journal);
@@ -147,14 +146,12 @@ impl Replicator for Eventual {
             let done = done?;
             trace!("merged {} records from a peer", done.merged);
             node.wrote(done.position, Changed::ForPeer, context.marks);
-            if taken.len() < records.len() {
+            if taken.len() < len {
                 writable?;
             }
-            let numbers = [done.merged, 0].map(|number| Answer::Integer(number as i64));
             let lacking = done.lacking.into_iter().map(Answer::Value);
-            Ok(Answer::List(numbers.into_iter().chain(lacking).collect()))
-        };
-        peer.while_current(merge)
+            Ok([done.merged, 0].map(Answer::from).into_iter().chain(lacking).collect())
+        })
     }
 }
 

@@ -19,9 +19,8 @@ use crate::node::replicator::{
 use crate::node::statistics::{Statistic, both, counter, info, metric, named};
 use crate::node::{Node, PeerStatus, wall_clock_ms};
 use crate::peers::acceptor::Acceptor;
-use crate::peers::hello::other_way;
 use crate::peers::inbound::Greeted;
-use crate::peers::requests::Received;
+use crate::peers::requests::PeerRequest;
 use crate::store::version::Version;
 use crate::store::{KeyValueStore, Size};
 
@@ -295,27 +294,12 @@ impl Replicator for Raft {
         self.0.compared(peer, begins)
     }
 
-    fn answer(&self, context: &mut Context, peer: &Greeted, request: Received) -> Result<Answer> {
-        let list = |numbers: &[u64]| -> Vec<Answer> {
-            numbers.iter().map(|number| Answer::Integer(*number as i64)).collect()
-        };
-        let with_answers = |(numbers, answers): (Vec<u64>, _)| {
-            list(&numbers).into_iter().chain([Answer::List(answers)]).collect()
-        };
-        Ok(Answer::List(match request {
-            Received::Merge(records) => list(&[self.0.merge(peer, records)?, 0]),
-            Received::Append { numbers, entries } => list(&self.0.append(peer, numbers, entries)?),
-            Received::Vote(numbers) => list(&self.0.vote(peer, numbers)?),
-            Received::Install { base, members } => {
-                self.0.install(peer, base, members)?;
-                Vec::new()
-            }
-            Received::Remove(id) => with_answers(self.0.remove(peer, id)?),
-            Received::Forward { wants_read, proposals } => {
-                let takes_writes = context.node.admit_write().is_ok();
-                with_answers(self.0.forwarded(peer, wants_read, proposals, takes_writes)?)
-            }
-            _ => return Err(other_way()),
-        }))
+    fn answer(
+        &self,
+        context: &mut Context,
+        peer: &Greeted,
+        request: PeerRequest,
+    ) -> Result<Answer> {
+        self.0.answer(peer, request, || context.node.admit_write().is_ok())
     }
 }

@@ -163,7 +163,7 @@ pub fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Result<Record<'_>>> + Cl
 
 /// Calls `decode` for what is left of the bytes, up to the end or the first error. It returns an
 /// item and its length in bytes.
-pub(super) fn successive<'a, T>(
+pub(crate) fn successive<'a, T>(
     mut bytes: &'a [u8],
     decode: impl Fn(&'a [u8]) -> Result<(T, usize)> + Clone,
 ) -> impl Iterator<Item = Result<T>> + Clone {

@@ -25,8 +25,7 @@ use std::sync::Arc;
 use super::members::Members;
 use crate::error::{Error, Result};
 use crate::numbers::{u32_at, u64_at};
-use crate::store::KeyValueStore;
-use crate::store::record::{HEADER_BYTES, Record};
+use crate::store::record::{HEADER_BYTES, Record, successive};
 use crate::store::version::Version;
 
 /// Bytes of an entry before its payload.
@@ -58,33 +57,6 @@ pub enum Payload {
     Records(Vec<u8>),
     /// The new members of the cluster. They take effect as soon as the entry is appended.
     Members(Arc<Members>),
-}
-
-/// The change that one record makes to the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreChange<'a> {
-    /// A key gets a value, or loses it.
-    Write(Record<'a>),
-    /// Every key with a smaller version is removed.
-    Flush(Version),
-}
-
-impl<'a> StoreChange<'a> {
-    /// The key that gets a value or loses it; empty for a `FLUSHALL`.
-    pub fn key(&self) -> &'a [u8] {
-        match self {
-            StoreChange::Write(record) => record.key,
-            StoreChange::Flush(_) => &[],
-        }
-    }
-
-    /// Makes the change. Entries must be applied in order: deletes leave nothing behind.
-    pub fn apply(&self, store: &KeyValueStore) {
-        match self {
-            StoreChange::Write(record) => store.apply(record),
-            StoreChange::Flush(version) => store.remove_before(*version),
-        }
-    }
 }
 
 /// The version of record `number` in the entry at `index`.
@@ -143,14 +115,8 @@ impl Entry {
     }
 
     /// Decodes consecutive entries.
-    pub fn decode_all(mut bytes: &[u8]) -> Result<Vec<Arc<Entry>>> {
-        let mut entries = Vec::new();
-        while !bytes.is_empty() {
-            let (entry, len) = Entry::decode(bytes)?;
-            entries.push(Arc::new(entry));
-            bytes = &bytes[len..];
-        }
-        Ok(entries)
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Arc<Entry>>> {
+        successive(bytes, Entry::decode).map(|entry| entry.map(Arc::new)).collect()
     }
 
     /// The encoded records of the entry, if it has any.
@@ -164,35 +130,25 @@ impl Entry {
     /// The changes that the entry makes to the store, in order. Its records are checked when it is
     /// decoded. A node that left one out would differ from the others for good. So it stops
     /// instead.
-    pub fn changes(&self) -> impl Iterator<Item = StoreChange<'_>> + Clone {
+    pub fn changes(&self) -> impl Iterator<Item = Record<'_>> + Clone {
         let checked = |change: Result<_>| change.unwrap_or_else(|error| panic!("checked: {error}"));
         changes(self.records()).map(checked)
     }
 }
 
-/// Appends the record of `FLUSHALL`, which removes every key with a smaller version.
-pub fn encode_flush(version: Version, out: &mut Vec<u8>) {
-    Record { version, key: &[], value: None, expiry_ms: None }.encode(out);
+/// The record of `FLUSHALL`, which removes every key with a smaller version.
+pub fn flush_record(version: Version) -> Record<'static> {
+    Record { version, key: &[], value: None, expiry_ms: None }
 }
 
 /// Decodes consecutive records. The iterator ends after the first error.
-pub(super) fn changes(mut bytes: &[u8]) -> impl Iterator<Item = Result<StoreChange<'_>>> + Clone {
-    std::iter::from_fn(move || {
-        if bytes.is_empty() {
-            return None;
+pub(super) fn changes(bytes: &[u8]) -> impl Iterator<Item = Result<Record<'_>>> + Clone {
+    successive(bytes, |bytes| {
+        if bytes.len() < HEADER_BYTES || u32_at(bytes, 16) > 0 {
+            return Record::decode(bytes);
         }
-        let is_flush = bytes.len() >= HEADER_BYTES && u32_at(bytes, 16) == 0;
-        let (change, len) = if is_flush {
-            let version = Version { time: u64_at(bytes, 0), origin: u64_at(bytes, 8) };
-            (Ok(StoreChange::Flush(version)), HEADER_BYTES)
-        } else {
-            match Record::decode(bytes) {
-                Ok((record, len)) => (Ok(StoreChange::Write(record)), len),
-                Err(error) => (Err(error), bytes.len()),
-            }
-        };
-        bytes = &bytes[len..];
-        Some(change)
+        let version = Version { time: u64_at(bytes, 0), origin: u64_at(bytes, 8) };
+        Ok((flush_record(version), HEADER_BYTES))
     })
 }
 
@@ -209,7 +165,7 @@ mod tests {
         let (key, value) = (b"name".as_slice(), b"Dylan".as_slice());
         Record { version: version_of(3, 0, 2), key, value: Some(value), expiry_ms: None }
             .encode(&mut records);
-        encode_flush(version_of(3, 1, 2), &mut records);
+        flush_record(version_of(3, 1, 2)).encode(&mut records);
         Entry { index: 3, term: 2, payload: Payload::Records(records) }
     }
 

@@ -46,7 +46,7 @@ impl Ground {
     /// Otherwise, new writes could get smaller versions than the values that they replace.
     pub fn of_new_cluster(&self, store: &KeyValueStore, members: Members) -> Ground {
         let changes = self.entries.iter().flat_map(|entry| entry.changes());
-        changes.for_each(|change| change.apply(store));
+        changes.for_each(|change| store.apply(&change));
         let EntryId { mut index, .. } = self.last();
         let mut term = self.term;
         for shard in 0..SHARDS {

@@ -152,7 +152,7 @@ impl AppendReply {
 
     /// Decodes the reply.
     pub fn decode(reply: PeerReply) -> Result<Self> {
-        let [term, round, outcome, index] = numbers_of(reply)?;
+        let [term, round, outcome, index] = all(parts_of(reply)?.0)?;
         let outcome = match outcome {
             0 => Appended::OldTerm,
             1 => Appended::Matches(index),
@@ -187,7 +187,7 @@ impl VoteReply {
 
     /// Decodes the reply.
     pub fn decode(reply: PeerReply) -> Result<Self> {
-        let [term, is_granted] = numbers_of(reply)?;
+        let [term, is_granted] = all(parts_of(reply)?.0)?;
         Ok(VoteReply { term, is_granted: is_granted == 1 })
     }
 }
@@ -204,7 +204,7 @@ impl ForwardReply {
 
     /// Decodes the reply.
     pub fn decode(reply: PeerReply) -> Result<Self> {
-        let (numbers, answers) = all_of(reply)?;
+        let (numbers, answers) = parts_of(reply)?;
         let nonsense = || Error::Corrupt("a FORWARD was answered with nonsense".into());
         let (fixed, rest) = numbers.split_first_chunk::<6>().ok_or_else(nonsense)?;
         let [term, first, last, round, commit, count] = *fixed;
@@ -221,13 +221,13 @@ impl ForwardReply {
     }
 }
 
-/// The numbers of a reply. Returns an error if the peer refused the request.
-fn numbers_of<const N: usize>(reply: PeerReply) -> Result<[u64; N]> {
-    let (numbers, _) = all_of(reply)?;
-    numbers.try_into().map_err(|_| Error::Corrupt("a reply with another count of numbers".into()))
+/// The numbers of a message, which must be so many.
+pub fn all<const N: usize>(numbers: Vec<u64>) -> Result<[u64; N]> {
+    numbers.try_into().map_err(|_| Error::Corrupt("a message with another count of numbers".into()))
 }
 
-fn all_of(reply: PeerReply) -> Result<(Vec<u64>, Vec<Answer>)> {
+/// The numbers and answers of a reply. Returns an error if the peer refused the request.
+fn parts_of(reply: PeerReply) -> Result<(Vec<u64>, Vec<Answer>)> {
     match reply {
         PeerReply::Error(reason) => Err(Error::refused(reason)),
         PeerReply::Numbers(numbers, answers) => Ok((numbers, answers)),

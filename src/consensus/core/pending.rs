@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use super::entry::{Entry, Payload, StoreChange, changes, encode_flush, version_of};
+use super::entry::{Entry, Payload, changes, flush_record, version_of};
 use super::log::EntryId;
 use crate::command::operation::together::Evaluated;
 use crate::hasher::Secrets;
@@ -50,7 +50,7 @@ impl Building {
             version_of(index, *count - 1, term)
         };
         if evaluated.flushes {
-            encode_flush(next_version(), records);
+            flush_record(next_version()).encode(records);
             *places = Places { flushes: true, ..Places::default() };
         }
         places.starts.reserve(evaluated.changes.list.len());
@@ -99,7 +99,7 @@ impl Places {
             let record = Record::decode(&records[*start..]).map(|(record, _)| record);
             let record = record.unwrap_or_else(|error| panic!("a record of this node: {error}"));
             // Another key may have the same hash, though hardly ever.
-            if record.key == key { Some(record) } else { search(key, records) }
+            Some(record).filter(|it| it.key == key).or_else(|| search(key, records))
         });
         (found.is_some() || self.flushes).then_some(found)
     }
@@ -107,11 +107,8 @@ impl Places {
 
 /// Finds the newest record of a key without a table.
 fn search<'r>(key: &[u8], records: &'r [u8]) -> Option<Record<'r>> {
-    changes(records).flatten().fold(None, |newest, change| match change {
-        StoreChange::Write(record) if record.key == key => Some(record),
-        StoreChange::Write(_) => newest,
-        StoreChange::Flush(_) => None,
-    })
+    let newest = changes(records).flatten().filter(|it| it.key == key || it.key.is_empty()).last();
+    newest.filter(|record| !record.key.is_empty())
 }
 
 impl Pending {

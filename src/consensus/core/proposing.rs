@@ -256,7 +256,7 @@ mod tests {
     fn apply((replica, store): &mut (Replica, KeyValueStore)) {
         for entry in replica.to_apply(usize::MAX) {
             for change in entry.changes() {
-                change.apply(store);
+                store.apply(&change);
             }
             replica.applied(entry.index);
         }

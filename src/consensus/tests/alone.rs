@@ -37,7 +37,7 @@ fn a_new_cluster_begins_above_all_versions_that_its_node_holds() {
     follower.append(&append_of(3, base, 0, Vec::new())).expect("it lacks everything");
     shared.with(|replica| replica.begin_receiving(leader_of(3))).expect("it follows");
     for change in write_entry(700, 3, "ahead", Some("1")).changes() {
-        change.apply(&shared.store);
+        shared.store.apply(&change);
     }
     let state = State { base, members: members() };
     assert!(shared.with(|replica| replica.install(leader_of(3), state)).expect("taken"));

@@ -114,10 +114,7 @@ impl Driver {
         let from = leader_of(term);
         shared.with(|replica| replica.begin_receiving(from))?;
         for change in log.iter().flat_map(|entry| entry.changes()) {
-            match change {
-                StoreChange::Flush(version) => shared.store.remove_before(version),
-                StoreChange::Write(record) => shared.store.apply(&record),
-            }
+            shared.store.apply(&change);
         }
         self.installing = log;
         let state = State { base, members: members() };
