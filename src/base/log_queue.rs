@@ -23,16 +23,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The queue, as a file that a logger can write to: one line for each call, which never blocks.
 #[derive(Clone, Debug)]
 pub struct LogQueue {
-    lines: Sender<Line>,
+    lines: Sender<LogLine>,
     left_out: Arc<AtomicU64>,
 }
 
-#[derive(Debug)]
-struct Line {
-    text: Vec<u8>,
-    /// Opened when the line is written.
-    written: Latch,
-}
+/// A text, and a latch that opens when it is written.
+type LogLine = (Vec<u8>, Latch);
 
 impl LogQueue {
     /// Starts the thread that writes the lines to `output`.
@@ -46,21 +42,17 @@ impl LogQueue {
 
     /// Writes a text after all lines so far. Waits until it is out, for a second at most.
     pub fn write_now(&self, text: &str) {
-        let deadline = Instant::now() + WRITE_TIMEOUT;
-        let last = Line { text: text.into(), written: Latch::default() };
-        let written = last.written.clone();
-        if self.lines.send_deadline(last, deadline).is_ok() {
-            written.wait_timeout(deadline.saturating_duration_since(Instant::now()));
+        let (deadline, written) = (Instant::now() + WRITE_TIMEOUT, Latch::default());
+        if self.lines.send_deadline((text.into(), written.clone()), deadline).is_ok() {
+            written.wait(deadline);
         }
     }
 }
 
 impl Write for LogQueue {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let line = Line { text: text.into(), written: Latch::default() };
-        if self.lines.try_send(line).is_err() {
-            metrics::add(&self.left_out, 1);
-        }
+        let is_full = self.lines.try_send((text.into(), Latch::default())).is_err();
+        metrics::add(&self.left_out, is_full.into());
         Ok(text.len())
     }
 
@@ -69,17 +61,15 @@ impl Write for LogQueue {
     }
 }
 
-fn write_lines(queue: &Receiver<Line>, left_out: &AtomicU64, mut output: impl Write) {
-    for line in queue {
+fn write_lines(queue: &Receiver<LogLine>, left_out: &AtomicU64, mut output: impl Write) {
+    for (text, written) in queue {
         // Without a reader there is nobody to tell.
-        let _ = output.write_all(&line.text);
-        if queue.is_empty() {
-            let count = left_out.swap(0, Ordering::Relaxed);
-            if count > 0 {
-                let _ =
-                    writeln!(output, "{count} lines of the log were left out: its reader was slow");
-            }
+        let _ = output.write_all(&text);
+        if queue.is_empty()
+            && let count @ 1.. = left_out.swap(0, Ordering::Relaxed)
+        {
+            let _ = writeln!(output, "{count} lines of the log were left out: its reader was slow");
         }
-        line.written.open();
+        written.open();
     }
 }
