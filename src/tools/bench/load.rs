@@ -46,9 +46,6 @@ impl LoadRound<'_> {
     /// These are slow ones, and leaving them out would flatter the server.
     fn serve(&self, mut connections: Vec<LoadConnection>) -> Result<()> {
         let (mut random, mut next) = (Random(1), self.start);
-        for connection in &connections {
-            connection.stream.set_nonblocking(true)?;
-        }
         while !connections.is_empty() {
             let mut is_idle = true;
             for index in (0..connections.len()).rev() {

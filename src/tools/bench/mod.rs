@@ -23,20 +23,19 @@ mod requests;
 mod table;
 
 use crate::client::shell::{complain, print};
-use crate::error::Result;
+use crate::client::{Client, Response};
+use crate::error::{Error, Result};
 use crate::options::BenchOptions;
 use connection::LoadConnection;
-use requests::{LoadRequests, RequestKind};
+use requests::LoadRequests;
 use table::{Measured, json, table};
 
 /// Loads the servers and prints the measurements, even if a server was lost or refused a request
 /// meanwhile.
 pub fn run(options: &BenchOptions) -> Result<()> {
     let requests = LoadRequests::new(options);
-    let password = options.target.password()?;
-    let connect = |address: &String| {
-        LoadConnection::open(address, password.as_deref(), options.target.silence_timeout())
-    };
+    let (password, timeout) = (options.target.password()?, options.target.silence_timeout());
+    let connect = |at: &String| Client::connect_any(vec![at.clone()], password.clone(), timeout);
     let mut nodes = vec![options.target.address()];
     nodes.extend(options.also.clone());
     // The addresses of each server's nodes.
@@ -44,7 +43,7 @@ pub fn run(options: &BenchOptions) -> Result<()> {
         [nodes].into_iter().chain(options.compare.clone().map(|other| vec![other])).collect();
     complain(&format!("writing {} keys, which stay: key:000000000000 …", options.keys));
     for address in servers.iter().flatten() {
-        fill(&mut connect(address)?, &requests, options)?;
+        fill(connect(address)?, options)?;
     }
     let rounds = options.rounds.unwrap_or(if options.compare.is_some() { 5 } else { 1 });
     let mut measured: Vec<Measured> =
@@ -52,8 +51,8 @@ pub fn run(options: &BenchOptions) -> Result<()> {
     let load_in_turn = |_| {
         servers.iter().zip(&mut measured).try_for_each(|(nodes, measured)| {
             let addresses = nodes.iter().cycle().take(options.connections as usize);
-            let connections = addresses.map(connect).collect::<Result<Vec<_>>>()?;
-            load::round(options, &requests, connections, measured)
+            let connections = addresses.map(|at| LoadConnection::new(connect(at)?, timeout));
+            load::round(options, &requests, connections.collect::<Result<_>>()?, measured)
         })
     };
     let result = (1..=rounds).try_for_each(load_in_turn);
@@ -65,19 +64,20 @@ pub fn run(options: &BenchOptions) -> Result<()> {
 }
 
 /// Writes all keys once, so that every read finds one.
-fn fill(
-    connection: &mut LoadConnection,
-    requests: &LoadRequests,
-    options: &BenchOptions,
-) -> Result<()> {
+fn fill(mut client: Client, options: &BenchOptions) -> Result<()> {
+    client.checked(&[b"PING"])?;
+    let value = vec![b'x'; options.value_bytes as usize];
     // Long values are sent one by one, so that few of them are in memory.
     const BATCH_BYTES: usize = 16 * 1024;
     let step = (BATCH_BYTES / options.value_bytes.max(1) as usize).clamp(1, 100);
     for first in (0..options.keys).step_by(step) {
         let keys = first..(first + step as u64).min(options.keys);
-        let count = (keys.end - first) as usize;
-        keys.for_each(|key| requests.push(RequestKind::Write, key, &mut connection.requests));
-        connection.demand_ok(count)?;
+        let keys: Vec<String> = keys.map(|key| format!("key:{key:012}")).collect();
+        let writes: Vec<_> = keys.iter().map(|key| vec![b"SET", key.as_bytes(), &value]).collect();
+        for reply in client.request_all(&writes)? {
+            let Response::Error(code, why) = reply else { continue };
+            return Err(Error::Fatal(format!("{} refuses: {code} {why}", client.address())));
+        }
     }
     Ok(())
 }
