@@ -96,23 +96,18 @@ pub const RAFT_STATE: u8 = 5;
 pub const RAFT_HEADER_BYTES: usize = 5;
 
 impl Kind {
-    fn magic(self) -> &'static [u8] {
+    /// The first bytes of the file, and the extension of its name.
+    fn marks(self) -> (&'static [u8], &'static str) {
         match self {
-            Kind::Log => b"KVLOG1\n",
-            Kind::Snapshot => b"KVSNAP1\n",
-            Kind::RaftLog => b"KVRAFT1\n",
-            Kind::RaftSnapshot => b"KVRSNAP1\n",
+            Kind::Log => (b"KVLOG1\n", "log"),
+            Kind::Snapshot => (b"KVSNAP1\n", "snapshot"),
+            Kind::RaftLog => (b"KVRAFT1\n", "raftlog"),
+            Kind::RaftSnapshot => (b"KVRSNAP1\n", "raftsnapshot"),
         }
     }
 
-    /// The extension of the file name.
-    fn ending(self) -> &'static str {
-        match self {
-            Kind::Log => "log",
-            Kind::Snapshot => "snapshot",
-            Kind::RaftLog => "raftlog",
-            Kind::RaftSnapshot => "raftsnapshot",
-        }
+    fn magic(self) -> &'static [u8] {
+        self.marks().0
     }
 
     /// The encoded records at the start of `bytes`, up to the end or the first incomplete one.
@@ -181,7 +176,7 @@ impl SegmentName {
     pub fn parse(name: &str) -> Option<Self> {
         let (digits, ending) = name.split_once('.')?;
         let kinds = [Kind::Log, Kind::Snapshot, Kind::RaftLog, Kind::RaftSnapshot];
-        let kind = kinds.into_iter().find(|kind| kind.ending() == ending)?;
+        let kind = kinds.into_iter().find(|kind| kind.marks().1 == ending)?;
         // No node gets so far, and newer segments need free numbers above this one.
         let number = digits.parse().ok().filter(|number| *number < 1 << 60)?;
         let parsed = SegmentName { number, kind };
@@ -191,7 +186,7 @@ impl SegmentName {
 
 impl fmt::Display for SegmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:010}.{}", self.number, self.kind.ending())
+        write!(f, "{:010}.{}", self.number, self.kind.marks().1)
     }
 }
 

@@ -1,7 +1,6 @@
 //! The open client connections, for `CLIENT LIST`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Instant;
@@ -37,16 +36,12 @@ impl Clients {
 
     /// Sets a client's name.
     pub fn rename(&self, number: u64, name: String) {
-        if let Some(client) = lock(&self.0).get_mut(&number) {
-            client.name = name;
-        }
+        lock(&self.0).entry(number).and_modify(|client| client.name = name);
     }
 
     /// Notes the database that a client has selected.
     pub fn select(&self, number: u64, database: u8) {
-        if let Some(client) = lock(&self.0).get_mut(&number) {
-            client.database = database;
-        }
+        lock(&self.0).entry(number).and_modify(|client| client.database = database);
     }
 
     /// The name of a client, if it has one.
@@ -60,14 +55,10 @@ impl Clients {
     /// Returns a line for each client, or only for `only`, with the fields of Redis that are known
     /// here.
     pub fn list(&self, only: Option<u64>) -> String {
-        let (clients, mut text) = (lock(&self.0), String::new());
-        for (number, client) in clients.iter().filter(|(id, _)| only.is_none_or(|it| it == **id)) {
-            let OpenClient { address, since, name, database } = client;
+        let line = |(id, OpenClient { address, since, name, database }): (&u64, &OpenClient)| {
             let age = since.elapsed().as_secs();
-            // Writing to a String cannot fail.
-            let _ =
-                writeln!(text, "id={number} addr={address} name={name} age={age} db={database}");
-        }
-        text
+            format!("id={id} addr={address} name={name} age={age} db={database}\n")
+        };
+        lock(&self.0).iter().filter(|(id, _)| only.is_none_or(|it| it == **id)).map(line).collect()
     }
 }

@@ -23,35 +23,36 @@ pub struct Page {
     pub next: u64,
 }
 
-/// A listing ends at the first of these limits that it reaches, but always with all keys of a
-/// place.
-struct ListingLimits {
+/// What to list. A listing ends at the first of the limits that it reaches, but always with all keys
+/// of a place.
+#[derive(Clone, Copy, Debug)]
+pub struct Listing<'p> {
+    /// Where to begin.
+    pub cursor: u64,
+    /// What keys must match.
+    pub pattern: Option<&'p [u8]>,
     /// Keys to visit, whether they match or not.
-    visits: usize,
+    pub visits: usize,
     /// Keys to return.
-    found: usize,
+    pub found: usize,
     /// Bytes of keys to return.
-    bytes: usize,
+    pub bytes: usize,
     /// Comparisons of the pattern with bytes of keys.
-    comparisons: u64,
+    pub comparisons: u64,
 }
 
-/// The limits of a `SCAN` that visits all keys. These comparisons take 0.1 to 0.2 s. A pattern of
-/// 1 KiB and a key of 64 KiB take up to 67 million.
-const SCAN_LIMITS: ListingLimits = ListingLimits {
-    visits: usize::MAX,
-    found: usize::MAX,
-    bytes: usize::MAX,
-    comparisons: 20_000_000,
-};
+impl<'p> Listing<'p> {
+    /// `SCAN`: visits so many keys, or fewer if the pattern takes more than 0.1 to 0.2 s. A pattern
+    /// of 1 KiB and a key of 64 KiB take up to 67 million comparisons.
+    pub fn scan(cursor: u64, visits: usize, pattern: Option<&'p [u8]>) -> Self {
+        let (found, bytes, comparisons) = (usize::MAX, usize::MAX, 20_000_000);
+        Listing { cursor, pattern, visits, found, bytes, comparisons }
+    }
+}
 /// Comparisons in one `KEYS`: about ten seconds, during which no shard stays locked.
 const KEYS_COMPARISONS_MAX: u64 = 1_000_000_000;
 /// Bytes that a key takes in the list and in the reply, besides its own.
 const KEY_OVERHEAD_BYTES: usize = 32;
-/// Keys that one page of HTTP visits, so that a page takes some 0.1 s even if its client has left.
-const PAGE_VISITS_MAX: usize = 100_000;
-/// Bytes of the keys of one page of HTTP.
-const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Keys of one step of a `FLUSHDB`.
 const STEP_KEYS: usize = 10_000;
 
@@ -92,46 +93,16 @@ impl Node {
         Ok(databases.get(&batch.database).map_or(0, |size| size.keys))
     }
 
-    /// `SCAN`: visits `count` keys from a cursor on, or fewer if the pattern takes long, and
-    /// returns those that match.
-    pub fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-        pattern: Option<&[u8]>,
-        batch: &mut Batch,
-    ) -> Result<Page> {
-        self.list(cursor, pattern, ListingLimits { visits: count, ..SCAN_LIMITS }, batch)
-    }
-
     /// `KEYS`: all keys that match, or an error if they are too many or take too long.
     pub fn keys(&self, pattern: &[u8], batch: &mut Batch) -> Result<Vec<Box<[u8]>>> {
-        let limits = ListingLimits { comparisons: KEYS_COMPARISONS_MAX, ..SCAN_LIMITS };
-        let page = self.list(0, Some(pattern), limits, batch)?;
+        let all = Listing::scan(0, usize::MAX, Some(pattern));
+        let page = self.list(Listing { comparisons: KEYS_COMPARISONS_MAX, ..all }, batch)?;
         if page.next != 0 {
             return Err(Error::refused(
                 "the pattern takes too long with these keys; use SCAN with MATCH",
             ));
         }
         Ok(page.keys)
-    }
-
-    /// A page for HTTP: at most `count` keys that match, from a cursor on. It may have fewer keys,
-    /// or none, because its work is limited.
-    pub fn page(
-        &self,
-        cursor: u64,
-        count: usize,
-        pattern: &[u8],
-        batch: &mut Batch,
-    ) -> Result<Page> {
-        let limits = ListingLimits {
-            visits: PAGE_VISITS_MAX,
-            found: count.max(1),
-            bytes: PAGE_BYTES_MAX,
-            ..SCAN_LIMITS
-        };
-        self.list(cursor, Some(pattern), limits, batch)
     }
 
     /// Admits a listing. Returns the time at which listed values must not have expired.
@@ -142,16 +113,11 @@ impl Node {
         session.list(&mut context)
     }
 
-    fn list(
-        &self,
-        cursor: u64,
-        pattern: Option<&[u8]>,
-        limits: ListingLimits,
-        batch: &mut Batch,
-    ) -> Result<Page> {
+    /// Lists keys of the client's database.
+    pub fn list(&self, limits: Listing, batch: &mut Batch) -> Result<Page> {
         let (now_ms, max) = (self.admit_listing(batch)?, self.configuration.limits.reply_bytes_max);
-        let mut matcher = pattern.map(Matcher::new);
-        let mut page = Page { keys: Vec::new(), next: cursor };
+        let mut matcher = limits.pattern.map(Matcher::new);
+        let mut page = Page { keys: Vec::new(), next: limits.cursor };
         let (mut visited, mut bytes, mut last_place) = (0, 0, None);
         loop {
             let left = limits.visits.saturating_sub(visited);
@@ -201,7 +167,7 @@ impl Node {
         }
         let mut cursor = 0;
         loop {
-            let page = self.scan(cursor, STEP_KEYS, None, batch)?;
+            let page = self.list(Listing::scan(cursor, STEP_KEYS, None), batch)?;
             let keys: Vec<_> =
                 page.keys.iter().map(|key| stored_key(batch.database, key)).collect();
             let deletes: Vec<_> = keys.iter().map(|key| Operation::delete(key)).collect();
@@ -256,8 +222,8 @@ mod tests {
             for (pattern, expected) in [(None, 1_200), (Some(&b"short:*"[..]), 600)] {
                 let (mut keys, mut cursor, mut pages) = (Vec::new(), 0, 0);
                 loop {
-                    let limits = ListingLimits { visits, found, bytes, comparisons };
-                    let page = node.list(cursor, pattern, limits, &mut batch).expect("listed");
+                    let listing = Listing { cursor, pattern, visits, found, bytes, comparisons };
+                    let page = node.list(listing, &mut batch).expect("listed");
                     assert!(page.keys.len() <= found.saturating_add(1), "those of a place");
                     keys.extend(page.keys);
                     (cursor, pages) = (page.next, pages + 1);

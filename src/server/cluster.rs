@@ -33,6 +33,7 @@ use crate::command::operation::{Answer, map};
 use crate::command::{Words, no_such_subcommand, number};
 use crate::error::{Error, Result};
 use crate::key_slot::{SLOTS, slot};
+use crate::node::databases::Listing;
 use crate::node::{Node, PeerStatus};
 use crate::numbers::not_an_integer;
 
@@ -95,8 +96,8 @@ impl Executor<'_> {
                 }
                 let (mut count, mut next) = (0, None);
                 while next != Some(0) {
-                    let (cursor, batch) = (next.unwrap_or(0), &mut session.batch);
-                    let page = node.scan(cursor, KEYS_AT_A_TIME, None, batch)?;
+                    let listing = Listing::scan(next.unwrap_or(0), KEYS_AT_A_TIME, None);
+                    let page = node.list(listing, &mut session.batch)?;
                     count += page.keys.iter().filter(|key| u64::from(slot(key)) == wanted).count();
                     next = Some(page.next);
                 }
@@ -113,22 +114,16 @@ impl Executor<'_> {
         let status = self.node.status();
         if status.role == "master" {
             let address =
-                |it: ClusterNode| [it.host, it.port.to_string(), "0".into()].into_iter().collect();
-            let others = others.map(address).collect::<Vec<Answer>>();
-            return Answer::List(vec!["master".into(), Answer::Integer(0), Answer::List(others)]);
+                |it: ClusterNode| Answer::from_iter([it.host, it.port.to_string(), "0".into()]);
+            return Answer::List(vec!["master".into(), 0.into(), others.map(address).collect()]);
         }
         // All slots are those of the leader, which is the first.
         let leader = status.leadership.and_then(|raft| raft.last_leader);
         let master = others.next().filter(|first| Some(first.id) == leader);
         let state = if master.is_some() { "connected" } else { "connect" };
         let (host, port) = master.map_or((String::new(), 0), |master| (master.host, master.port));
-        Answer::List(vec![
-            "slave".into(),
-            host.into(),
-            Answer::Integer(port.into()),
-            state.into(),
-            Answer::Integer(0),
-        ])
+        let port = Answer::Integer(port.into());
+        Answer::List(vec!["slave".into(), host.into(), port, state.into(), 0.into()])
     }
 }
 

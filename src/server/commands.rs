@@ -11,6 +11,7 @@ use crate::command::{Words, no_such_command, no_such_subcommand, number, unsuppo
 use crate::dates::now_in_words;
 use crate::error::{Error, Result};
 use crate::glob::PATTERN_BYTES_MAX;
+use crate::node::databases::Listing;
 use crate::node::replicator::Order;
 use crate::numbers::not_an_integer;
 use crate::scripts;
@@ -144,7 +145,8 @@ impl Executor<'_> {
         }
         // An empty pattern matches no key.
         let pattern = if has_type { matching } else { Some(&b""[..]) };
-        let page = self.node.scan(cursor, count, pattern, &mut self.session.batch)?;
+        let page =
+            self.node.list(Listing::scan(cursor, count, pattern), &mut self.session.batch)?;
         Ok(Answer::List(vec![page.next.to_string().into(), values(page.keys)]))
     }
 }

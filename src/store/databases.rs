@@ -66,7 +66,7 @@ impl KeyValueStore {
             self.for_each_in_shard(index, |entry| {
                 if !entry.is_tombstone() {
                     let size: &mut Size = databases.entry(shown_key(entry.key()).0).or_default();
-                    size.add(entry);
+                    size.count(entry, 1);
                 }
             });
         }

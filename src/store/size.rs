@@ -10,7 +10,7 @@ pub struct Size {
     /// Keys among them whose value expires.
     pub expiring: usize,
     /// The sum of the expiries of these values, in milliseconds since 1970.
-    expiries_ms: u128,
+    expiries_ms: i128,
     /// Deleted keys that are still in the map.
     pub tombstones: usize,
     /// Bytes of all records.
@@ -20,37 +20,20 @@ pub struct Size {
 }
 
 impl Size {
-    /// Counts one more entry.
-    #[inline]
-    pub fn add(&mut self, entry: &Entry) {
-        let bytes = entry.bytes().len() as u64;
-        self.bytes += bytes;
+    /// Counts an entry `times` more: 1 when it comes, and -1 when it goes.
+    #[inline(always)]
+    pub fn count(&mut self, entry: &Entry, times: isize) {
+        let bytes = (times * entry.bytes().len() as isize) as i64;
+        self.bytes = self.bytes.wrapping_add_signed(bytes);
         if entry.is_tombstone() {
-            self.tombstones += 1;
-            self.tombstone_bytes += bytes;
+            self.tombstones = self.tombstones.wrapping_add_signed(times);
+            self.tombstone_bytes = self.tombstone_bytes.wrapping_add_signed(bytes);
             return;
         }
-        self.keys += 1;
+        self.keys = self.keys.wrapping_add_signed(times);
         if let Some(expiry_ms) = entry.expiry_ms() {
-            self.expiring += 1;
-            self.expiries_ms += u128::from(expiry_ms);
-        }
-    }
-
-    /// Counts an entry no longer.
-    #[inline]
-    pub fn remove(&mut self, entry: &Entry) {
-        let bytes = entry.bytes().len() as u64;
-        self.bytes -= bytes;
-        if entry.is_tombstone() {
-            self.tombstones -= 1;
-            self.tombstone_bytes -= bytes;
-            return;
-        }
-        self.keys -= 1;
-        if let Some(expiry_ms) = entry.expiry_ms() {
-            self.expiring -= 1;
-            self.expiries_ms -= u128::from(expiry_ms);
+            self.expiring = self.expiring.wrapping_add_signed(times);
+            self.expiries_ms += times as i128 * i128::from(expiry_ms);
         }
     }
 
@@ -66,8 +49,7 @@ impl Size {
 
     /// The average time until the values expire that do, in milliseconds.
     pub fn average_ms(&self, now_ms: u64) -> u64 {
-        let average =
-            self.expiries_ms.checked_div(self.expiring as u128).unwrap_or_default() as u64;
+        let average = self.expiries_ms.checked_div(self.expiring as i128).unwrap_or(0) as u64;
         average.saturating_sub(now_ms)
     }
 }

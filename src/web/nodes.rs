@@ -23,7 +23,7 @@ pub fn pass_on(request: &HttpRequest, rest: &[u8], node: &Node) -> Result<HttpRe
     if target.starts_with("nodes/") {
         return Err(refused("400", "a request is passed on once"));
     }
-    if ["if-match", "if-none-match"].iter().any(|name| request.header(name).is_some()) {
+    if request.has_conditions() {
         return Err(refused("501", "a condition is not passed on: ask the member itself"));
     }
     let method = String::from_utf8_lossy(request.method);
