@@ -2,14 +2,14 @@
 //!
 //! A browser lets a page send requests only to the node that served it. So this node forwards
 //! requests to the other members, and the page can show and change the whole cluster. The node
-//! admits each request itself, and then forwards it with the password of the cluster. It does so
+//! admits each request itself, and then forwards it with the client's password. It does so
 //! even while `PARTITION` cuts the link to the member, so that people can watch both sides of a
 //! partition.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use super::{BASE64, refused};
+use super::refused;
 use crate::addresses::{may_not_dial, parse_id};
 use crate::error::Result;
 use crate::node::{Node, PeerStatus};
@@ -30,10 +30,9 @@ pub fn pass_on(request: &HttpRequest, rest: &[u8], node: &Node) -> Result<HttpRe
     // A `HEAD` is forwarded as `GET`. The client gets only the head of the answer.
     let method = if method == "HEAD" { "GET" } else { &*method };
     let body = request.body.unwrap_or_default();
-    let password = node.configuration.passwords.first.as_ref().map_or(String::new(), |password| {
-        let credentials = base64(&[b"default:", password.as_slice()].concat());
-        format!("Authorization: Basic {credentials}\r\n")
-    });
+    // It has admitted the request here, and all members have the same one.
+    let password = request.header("authorization").map(String::from_utf8_lossy);
+    let password = password.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
     let head = format!(
         "{method} /{target} HTTP/1.0\r\nHost: localhost\r\n{password}Content-Length: {}\r\n\r\n",
         body.len()
@@ -100,25 +99,9 @@ fn taken_apart(response: &[u8]) -> Option<(String, String, &[u8])> {
     (is_status && is_whole).then(|| (status.into(), head.to_string(), body))
 }
 
-/// Encodes bytes in Base64.
-fn base64(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let at = |index: usize| u32::from(chunk.get(index).copied().unwrap_or_default());
-        let bits = at(0) << 16 | at(1) << 8 | at(2);
-        for digit in 0..4 {
-            let value = (bits >> (18 - 6 * digit)) as usize % 64;
-            text.push(if digit <= chunk.len() { char::from(BASE64[value]) } else { '=' });
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::base64_decoded;
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn half_an_answer_is_none() {
@@ -129,13 +112,5 @@ mod tests {
         );
         (0..whole.len()).for_each(|len| assert_eq!(taken_apart(&whole[..len]), None));
         assert_eq!(taken_apart(b"HTTP/1.1 2\r0 OK\r\n\r\n"), None);
-    }
-
-    proptest! {
-        #[test]
-        fn base64_is_read_as_it_was_written(bytes in prop::collection::vec(any::<u8>(), 0..9)) {
-            prop_assert_eq!(base64(&bytes).len() % 4, 0);
-            prop_assert_eq!(base64_decoded(base64(&bytes).as_bytes()), Some(bytes));
-        }
     }
 }
