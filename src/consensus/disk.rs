@@ -50,13 +50,10 @@ const COMMITTED: u64 = 1 << 63;
 /// Appends a record to `out`.
 pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
     match record {
-        LogRecord::Term { term, vote } => {
-            header(TERM, 16, out);
-            out.extend_from_slice(&term.to_le_bytes());
-            out.extend_from_slice(&vote.unwrap_or(0).to_le_bytes());
-        }
+        LogRecord::Term { term, vote } => out.extend(plain(TERM, &[*term, vote.unwrap_or(0)], "")),
         LogRecord::Entry(entry) => {
-            header(ENTRY, entry.encoded_len(), out);
+            out.push(ENTRY);
+            out.extend_from_slice(&(entry.encoded_len() as u32).to_le_bytes());
             entry.encode(out);
         }
     }
@@ -64,10 +61,7 @@ pub fn encode(record: &LogRecord, out: &mut Vec<u8>) {
 
 /// Encodes a mark for the snapshot with this number.
 pub fn encode_mark(snapshot: u64) -> Vec<u8> {
-    let mut out = Vec::new();
-    header(MARK, 8, &mut out);
-    out.extend_from_slice(&snapshot.to_le_bytes());
-    out
+    plain(MARK, &[snapshot], "")
 }
 
 /// Encodes a mark which says that the entries up to `index` are committed.
@@ -77,12 +71,7 @@ pub fn encode_commit(index: u64) -> Vec<u8> {
 
 /// Encodes the records that precede the map in a snapshot.
 pub fn encode_ground(ground: &Ground) -> Vec<u8> {
-    let mut out = Vec::new();
-    let members = ground.members.encode();
-    header(BASE, 16 + members.len(), &mut out);
-    out.extend_from_slice(&ground.base.index.to_le_bytes());
-    out.extend_from_slice(&ground.base.term.to_le_bytes());
-    out.extend_from_slice(members.as_bytes());
+    let mut out = plain(BASE, &[ground.base.index, ground.base.term], &ground.members.encode());
     encode(&LogRecord::Term { term: ground.term, vote: ground.vote }, &mut out);
     for entry in &ground.entries {
         encode(&LogRecord::Entry(Arc::clone(entry)), &mut out);
@@ -90,9 +79,11 @@ pub fn encode_ground(ground: &Ground) -> Vec<u8> {
     out
 }
 
-fn header(kind: u8, len: usize, out: &mut Vec<u8>) {
-    out.push(kind);
-    out.extend_from_slice(&(len as u32).to_le_bytes());
+/// Encodes a record that consists of numbers and a text.
+fn plain(kind: u8, numbers: &[u64], text: &str) -> Vec<u8> {
+    let len = (8 * numbers.len() + text.len()) as u32;
+    let numbers = numbers.iter().flat_map(|number| number.to_le_bytes());
+    [kind].into_iter().chain(len.to_le_bytes()).chain(numbers).chain(text.bytes()).collect()
 }
 
 /// Rebuilds the store and the state of the replica from the records of a data directory.

@@ -90,6 +90,11 @@ pub trait Acceptor: Debug + Send + Sync {
         })
     }
 
+    /// The address at which other nodes reach this one; empty if it has none.
+    fn advertised_address(&self) -> String {
+        lock(self.member_list()).identity.address.clone().unwrap_or_default()
+    }
+
     /// Where the peer of link `number` can be reached.
     fn home(&self, number: u64) -> Target {
         let list = lock(self.member_list());

@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 
 use super::pace::Allowed;
-use super::requests::{PeerReply, PeerRequest};
+use super::requests::{PeerReply, PeerRequest, unexpected};
 use super::version_list::{self, Listed, Lists, Place};
 use crate::error::{Error, Result};
 use crate::store::KeyValueStore;
@@ -113,7 +113,7 @@ impl Comparison {
                 self.compare(place, listed, store)?
             }
             (PeerRequest::Merge(_), PeerReply::Merged { .. }) => {}
-            _ => return Err(Error::Corrupt("a reply of another kind".into())),
+            _ => return Err(unexpected()),
         }
         Ok(())
     }
@@ -181,12 +181,6 @@ pub fn bucket_digests(store: &KeyValueStore, shard: usize) -> Vec<u8> {
 }
 
 fn numbers(bytes: &[u8], count: usize) -> Result<impl Iterator<Item = u64>> {
-    if bytes.len() != count * 8 {
-        return Err(Error::Corrupt(format!(
-            "{} bytes of digests instead of {}",
-            bytes.len(),
-            count * 8
-        )));
-    }
-    Ok(bytes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes))
+    let numbers = bytes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes);
+    if bytes.len() == count * 8 { Ok(numbers) } else { Err(unexpected()) }
 }

@@ -294,9 +294,6 @@ impl<C: Conversation> Dialer<C> {
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
-    use std::time::Duration;
-
-    use crossbeam_channel::Receiver;
 
     use super::*;
     use crate::clock::{self, Clock};
@@ -329,9 +326,6 @@ mod tests {
         }
         fn progress(&self) -> Progress {
             self.progress
-        }
-        fn wait(&mut self, _: &Receiver<()>, _: Duration) -> bool {
-            false
         }
     }
 

@@ -134,7 +134,7 @@ impl ChangeList {
         }
     }
 
-    /// Whether there is nothing after the first `place`. Then `bell` rings at the next write.
+    /// Whether there is nothing after the first `place`. Then the next write rings `bell`.
     pub fn sleep(&self, place: u64, bell: &Sender<()>) -> bool {
         let mut kept = lock(&self.kept);
         let is_last = place >= kept.count;

@@ -158,7 +158,6 @@ impl ReplicationManager {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
 
     use super::*;
     use crate::config::Configuration;
@@ -253,10 +252,7 @@ mod tests {
             manager.changes.add(b"k", false, || 1);
             let step = conversation.next(now_ms + 100).expect("it is not asked yet");
             assert_eq!(step, Some(Step::Wait { until_ms: now_ms + 5_000 }));
-            let (began, rest) = (Instant::now(), Duration::from_millis(50));
-            conversation.wait(&link.peer.woken, rest);
-            conversation.wait(&link.peer.woken, rest);
-            assert!(began.elapsed() >= rest, "it would try all the time");
+            assert!(conversation.may_sleep(), "it would try all the time");
         }
     }
 }

@@ -14,6 +14,7 @@ use super::links::ShownLink;
 use super::waiting::LOOK_INTERVAL;
 use crate::error::{Code, Error, Result};
 use crate::locks::lock;
+use crate::peers::acceptor::Acceptor;
 use crate::peers::inbound::Greeted;
 use crate::peers::membership::{REMOVED, removed};
 

@@ -17,7 +17,7 @@ use super::entry::Entry;
 use super::log::EntryId;
 use crate::command::operation::Answer;
 use crate::error::{Error, Result};
-use crate::peers::requests::{PeerReply, PeerRequest};
+use crate::peers::requests::{PeerReply, PeerRequest, unexpected};
 
 /// APPEND (section 3.5 of the dissertation): entries of the leader, or a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ impl AppendReply {
             1 => Appended::Matches(index),
             2 => Appended::Differs(index),
             3 => Appended::Installing,
-            _ => return Err(Error::Corrupt("an APPEND was answered with nonsense".into())),
+            _ => return Err(unexpected()),
         };
         Ok(AppendReply { term, round, outcome })
     }
@@ -205,19 +205,14 @@ impl ForwardReply {
     /// Decodes the reply.
     pub fn decode(reply: PeerReply) -> Result<Self> {
         let (numbers, answers) = parts_of(reply)?;
-        let nonsense = || Error::Corrupt("a FORWARD was answered with nonsense".into());
-        let (fixed, rest) = numbers.split_first_chunk::<6>().ok_or_else(nonsense)?;
+        let (fixed, rest) = numbers.split_first_chunk::<6>().ok_or_else(unexpected)?;
         let [term, first, last, round, commit, count] = *fixed;
         if rest.len() as u64 != count || (first > 0) == answers.is_empty() {
-            return Err(nonsense());
+            return Err(unexpected());
         }
-        Ok(ForwardReply {
-            term,
-            entries: (first > 0).then_some((first, last)),
-            read: (round > 0).then_some((round, commit)),
-            matched: rest.to_vec(),
-            answers,
-        })
+        let entries = (first > 0).then_some((first, last));
+        let read = (round > 0).then_some((round, commit));
+        Ok(ForwardReply { term, entries, read, matched: rest.to_vec(), answers })
     }
 }
 
@@ -231,6 +226,6 @@ fn parts_of(reply: PeerReply) -> Result<(Vec<u64>, Vec<Answer>)> {
     match reply {
         PeerReply::Error(reason) => Err(Error::refused(reason)),
         PeerReply::Numbers(numbers, answers) => Ok((numbers, answers)),
-        _ => Err(Error::Corrupt("a reply of another kind".into())),
+        _ => Err(unexpected()),
     }
 }

@@ -57,7 +57,7 @@ use super::replica::Replica;
 use crate::error::{Error, Result};
 use crate::peers::anti_entropy::Comparison;
 use crate::peers::pace::Pace;
-use crate::peers::requests::{PeerReply, PeerRequest};
+use crate::peers::requests::{PeerReply, PeerRequest, unexpected};
 use crate::store::KeyValueStore;
 use crate::store::record::Record;
 use crate::store::version::Version;
@@ -160,7 +160,7 @@ impl Transfer {
                     return Ok(round.take().map(|(state, _)| state.base));
                 }
                 (_, _, Some((_, comparison))) => comparison.take(request, reply, store)?,
-                (_, _, None) => return Err(Error::Corrupt("a reply of another kind".into())),
+                (_, _, None) => return Err(unexpected()),
             }
         }
         Ok(None)
