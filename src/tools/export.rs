@@ -15,19 +15,18 @@
 //! it, and fails. Its stream has no end, so that a restore says it again.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::client::restore::{BEGIN, END, MissingKeys, field, info, run_id, time_ms};
 use crate::client::{Client, Response, encode};
 use crate::error::{Error, Result};
+use crate::locks::poll;
 use crate::options::ExportOptions;
 
 /// Keys of one step. Their values come in one reply, which is kept in memory.
 const STEP: &[u8] = b"100";
-/// How long a node may look for its leader, and how often it is asked meanwhile.
+/// How long a node may look for its leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-const LEADER_PAUSE: Duration = Duration::from_millis(20);
 /// What `PEXPIRETIME` replies for a value that does not expire.
 const NO_END: i64 = -1;
 
@@ -83,8 +82,9 @@ impl Export<'_> {
         if options.stale {
             self.client.checked(&[b"READONLY"])?;
             missing.extend(entries_not_shown(&mut self.client)?);
+        } else {
+            missing.extend(data_not_here(&mut self.client)?);
         }
-        missing.extend(data_not_here(&mut self.client, options)?);
         let databases = match options.database {
             Some(database) => vec![database.into()],
             None => databases(&mut self.client)?,
@@ -226,17 +226,14 @@ fn databases(client: &mut Client) -> Result<Vec<u32>> {
 }
 
 /// What only other nodes have. A node that has just started may still get it.
-fn data_not_here(client: &mut Client, options: &ExportOptions) -> Result<Option<String>> {
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    while !options.stale
-        && let Some(why) = why_incomplete(&info(client, "replication")?)
-    {
-        if Instant::now() >= deadline {
-            return Ok(Some(format!("what only other nodes have: {why}")));
-        }
-        thread::sleep(LEADER_PAUSE);
-    }
-    Ok(None)
+fn data_not_here(client: &mut Client) -> Result<Option<String>> {
+    let replication = replication_when(client, |text| why_incomplete(text).is_none())?;
+    Ok(why_incomplete(&replication).map(|why| format!("what only other nodes have: {why}")))
+}
+
+/// Asks for `INFO replication` until it `is_final`, or for as long as an election takes.
+fn replication_when(client: &mut Client, is_final: impl Fn(&str) -> bool) -> Result<String> {
+    poll(LEADER_TIMEOUT, || info(client, "replication"), |it| it.as_deref().map_or(true, &is_final))
 }
 
 /// Why a server may lack data, by its `INFO replication`. A follower shows what its leader has,
@@ -249,40 +246,36 @@ fn why_incomplete(replication: &str) -> Option<&str> {
 /// With `--raft`, a node shows only what it knows to be committed. Waits until it shows all entries
 /// that it has or knows of now. Returns what it still lacks after a time.
 fn entries_not_shown(client: &mut Client) -> Result<Option<String>> {
-    let (deadline, mut newest) = (Instant::now() + LEADER_TIMEOUT, u64::MAX);
-    loop {
-        let replication = info(client, "replication")?;
-        let number = |name| field(&replication, name).and_then(|it| it.parse().ok()).unwrap_or(0);
-        let (last, absent): (u64, u64) =
-            (number("raft_last_index"), number("raft_entries_missing"));
-        // A new leader may have shortened the log.
-        newest = newest.min(last.max(number("raft_commit_index") + absent));
-        let count = newest.saturating_sub(number("raft_applied_index"));
-        if count == 0 {
-            return Ok(None);
-        }
-        if Instant::now() < deadline {
-            thread::sleep(LEADER_PAUSE);
-            continue;
-        }
-        let (server, persistence) = (info(client, "server")?, info(client, "persistence")?);
-        let port = field(&server, "tcp_port").unwrap_or_default();
-        let directory = field(&persistence, "data_dir").unwrap_or_default();
-        let way_out = if absent > 0 {
-            "which this node has not got yet: export again later, or from another node"
-        } else if number("raft_durable_index") < last {
-            "because the disk of this node does not take them: make room there, or export from \
+    let number = |text: &str, name| field(text, name).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let known = |text: &str| {
+        let committed = number(text, "raft_commit_index") + number(text, "raft_entries_missing");
+        u64::max(committed, number(text, "raft_last_index"))
+    };
+    let newest = known(&info(client, "replication")?);
+    // A new leader may have shortened the log.
+    let count =
+        |text: &str| newest.min(known(text)).saturating_sub(number(text, "raft_applied_index"));
+    let text = replication_when(client, |text| count(text) == 0)?;
+    if count(&text) == 0 {
+        return Ok(None);
+    }
+    let (server, persistence) = (info(client, "server")?, info(client, "persistence")?);
+    let port = field(&server, "tcp_port").unwrap_or_default();
+    let directory = field(&persistence, "data_dir").unwrap_or_default();
+    let way_out = if number(&text, "raft_entries_missing") > 0 {
+        "which this node has not got yet: export again later, or from another node"
+    } else if number(&text, "raft_durable_index") < number(&text, "raft_last_index") {
+        "because the disk of this node does not take them: make room there, or export from \
              another node"
-        } else {
-            &format!(
-                "since only a leader knows whether they are committed. Start the other nodes, and \
+    } else {
+        &format!(
+            "since only a leader knows whether they are committed. Start the other nodes, and \
                  export again. If they are lost for good, stop this node, run `kvstore server \
                  {port} --raft --data-dir {directory} --force-new-cluster`, start it as before, \
                  and export again"
-            )
-        };
-        return Ok(Some(format!("the last {count} entries of the log, {way_out}")));
-    }
+        )
+    };
+    Ok(Some(format!("the last {} entries of the log, {way_out}", count(&text))))
 }
 
 fn is_with_raft(client: &mut Client) -> bool {

@@ -6,12 +6,11 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::ops::Range;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::parent_id;
 use std::path::Path;
 use std::process::{self, ChildStdin, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, thread};
 
 use crossbeam_channel::{Sender, unbounded};
@@ -19,6 +18,7 @@ use crossbeam_channel::{Sender, unbounded};
 use crate::client::shell::{complain, print};
 use crate::config::{Configuration, DEFAULT_PORT};
 use crate::error::{Error, Result};
+use crate::locks::poll;
 use crate::options::ServerOptions;
 use crate::random::random_id;
 use crate::server::listen;
@@ -26,7 +26,8 @@ use crate::web::nodes::ask;
 
 /// How long to wait until all nodes can serve clients. A new cluster waits 3 s for an older one.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-const READY_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a node checks that the process is there that has started it.
+const PARENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The variable with the id of the process that has started a node.
 const PARENT: &str = "STARTED_BY";
 
@@ -93,7 +94,9 @@ pub fn run(options: &ServerOptions, count: u16) -> Result<bool> {
             note_end(&mut ended, port, &reason, &addition);
         }
     }
-    wait_until_ready(options.configuration.bind, ports);
+    // So that the first write finds a leader.
+    let is_ready = |port| is_ready(SocketAddr::new(options.configuration.bind, port));
+    poll(READY_TIMEOUT, || ports.clone().all(is_ready), |are_ready| *are_ready);
     print(&format!(
         "Server started on ports {first} to {}; Enter starts a stopped node again, Ctrl-C ends \
          all; open http://localhost:{first}/\n",
@@ -130,16 +133,6 @@ fn remove_at_the_end(directory: &Path) -> Result<ChildStdin> {
     remover.args(["-c", "trap '' INT HUP TERM; read -r _; sleep 1; rm -rf \"$0\""]).arg(directory);
     let mut remover = remover.stdin(Stdio::piped()).spawn()?;
     remover.stdin.take().ok_or_else(|| Error::Fatal("no input for a process".into()))
-}
-
-/// Waits for all nodes, so that the first write after that finds a leader.
-fn wait_until_ready(bind: IpAddr, ports: Range<u16>) {
-    let until = Instant::now() + READY_TIMEOUT;
-    for port in ports {
-        while !is_ready(SocketAddr::new(bind, port)) && Instant::now() < until {
-            thread::sleep(READY_INTERVAL);
-        }
-    }
 }
 
 /// Whether a node can serve clients.
@@ -207,7 +200,7 @@ pub fn add_neighbours(configuration: &mut Configuration) -> String {
 pub fn end_with_parent() {
     let Ok(parent) = env::var(PARENT) else { return };
     while parent == parent_id().to_string() {
-        thread::sleep(READY_INTERVAL);
+        thread::sleep(PARENT_INTERVAL);
     }
     process::exit(1);
 }
