@@ -77,20 +77,13 @@ fn class(pattern: &[u8], byte: u8) -> (bool, usize) {
     let mut at = if negated { 2 } else { 1 };
     let mut found = false;
     while at < pattern.len() && pattern[at] != b']' {
-        match pattern[at..] {
-            [b'\\', literal, ..] => {
-                found |= literal == byte;
-                at += 2;
-            }
-            [low, b'-', high, ..] => {
-                found |= (low.min(high)..=low.max(high)).contains(&byte);
-                at += 3;
-            }
-            _ => {
-                found |= pattern[at] == byte;
-                at += 1;
-            }
-        }
+        let (low, high, len) = match pattern[at..] {
+            [b'\\', literal, ..] => (literal, literal, 2),
+            [one, b'-', other, ..] => (one.min(other), one.max(other), 3),
+            _ => (pattern[at], pattern[at], 1),
+        };
+        found |= (low..=high).contains(&byte);
+        at += len;
     }
     (found != negated, (at + 1).min(pattern.len()))
 }

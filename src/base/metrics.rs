@@ -74,24 +74,12 @@ impl Metrics {
     /// Sets all counters to 0 but `connections_open`, for `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         let mut history = lock(&self.history);
-        for counter in [
-            &self.connections_accepted,
-            &self.connections_rejected,
-            &self.accept_errors,
-            &self.protocol_errors,
-            &self.commands,
-            &self.hits,
-            &self.misses,
-            &self.expired,
-            &self.input_bytes,
-            &self.output_bytes,
-        ]
-        .into_iter()
-        .chain(&self.latency.counts)
-        .chain([&self.latency.sum])
-        {
-            counter.store(0, Ordering::Relaxed);
-        }
+        let connections = [&self.connections_accepted, &self.connections_rejected];
+        let errors = [&self.accept_errors, &self.protocol_errors];
+        let keys = [&self.hits, &self.misses, &self.expired];
+        let traffic = [&self.commands, &self.input_bytes, &self.output_bytes, &self.latency.sum];
+        let all = [&connections[..], &errors, &keys, &traffic].concat();
+        all.into_iter().chain(&self.latency.counts).for_each(|it| it.store(0, Ordering::Relaxed));
         (history.commands, history.latency) = (0, Histogram::default());
     }
 

@@ -94,12 +94,7 @@ pub fn run_once(client: &mut Client, words: &[Vec<u8>]) -> Result<bool> {
             show_error(&code, &message);
             Ok(false)
         }
-        response => {
-            let mut bytes = Vec::new();
-            write_bare(&response, &mut bytes);
-            io::stdout().write_all(&bytes)?;
-            Ok(true)
-        }
+        response => Ok(io::stdout().write_all(&bare(&response)).map(|()| true)?),
     }
 }
 
@@ -295,17 +290,12 @@ fn quoted(word: &[u8]) -> String {
 }
 
 /// Formats a response for a script: raw bytes, one line for each value.
-fn write_bare(response: &Response, out: &mut Vec<u8>) {
+fn bare(response: &Response) -> Vec<u8> {
     match response {
-        Response::Array(list) => {
-            list.iter().for_each(|one| write_bare(one, out));
-            return;
-        }
-        Response::Bulk(bytes) => out.extend_from_slice(bytes),
-        Response::Null => out.extend_from_slice(b"NOT_FOUND"),
-        other => out.extend_from_slice(shown(other, "").as_bytes()),
+        Response::Array(list) => list.iter().flat_map(bare).collect(),
+        Response::Bulk(bytes) => [bytes, &b"\n"[..]].concat(),
+        other => (shown(other, "") + "\n").into_bytes(),
     }
-    out.push(b'\n');
 }
 
 /// The most bytes of a line that Linux takes at a terminal. It drops the rest without a word.

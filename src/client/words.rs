@@ -44,8 +44,7 @@ pub(super) fn split(line: &[u8]) -> Result<Vec<Cow<'_, [u8]>>, Fault> {
 /// Takes the first word of a line that begins with one.
 fn take(line: &[u8]) -> Taken<'_> {
     match line.first() {
-        Some(b'"') => take_quoted(&line[1..], b'"'),
-        Some(b'\'') => take_quoted(&line[1..], b'\''),
+        Some(&quote @ (b'"' | b'\'')) => take_quoted(&line[1..], quote),
         _ => {
             let end = line.iter().position(|byte| b" \t".contains(byte)).unwrap_or(line.len());
             Ok((Cow::Borrowed(&line[..end]), &line[end..]))

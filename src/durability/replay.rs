@@ -68,7 +68,7 @@ pub fn read_segments(
         let (name, mut rest) = (segment.name, Vec::new());
         files.read(&name.to_string(), offset)?.0.read_to_end(&mut rest)?;
         let later = find_frames(&rest, offset, segment);
-        if is_last && later.iter().all(|frame| frame.synced <= offset) {
+        if is_last && later.iter().all(|(synced, _)| *synced <= offset) {
             let cut = rest.len();
             warn!(
                 "{name}: a torn write at offset {offset} ({reason}), as a power loss or a crash \
@@ -79,7 +79,7 @@ pub fn read_segments(
         }
         found.lose(found.directory.damage(name, offset, reason))?;
         found.damaged.push(name);
-        let records: Vec<&[u8]> = later.iter().map(|frame| frame.records).collect();
+        let records: Vec<&[u8]> = later.iter().map(|(_, records)| *records).collect();
         let records = records.concat();
         let (lost, kept) = (rest.len() - records.len(), records.len());
         warn!("{name}: salvage: {lost} bytes are lost; {kept} bytes behind the damage are kept");
@@ -182,13 +182,8 @@ fn is_good(header: &[u8], records: &[u8], salt: u32) -> bool {
     u32_at(header, 0) == crc32(crc32(salt, &header[4..]), records)
 }
 
-/// A good frame found by [`find_frames`].
-#[derive(Debug, PartialEq, Eq)]
-struct FoundFrame<'a> {
-    /// Its field `synced`: how many bytes of the segment were on the disk.
-    synced: u64,
-    records: &'a [u8],
-}
+/// A good frame found by [`find_frames`]: its field `synced`, and its records.
+type FoundFrame<'a> = (u64, &'a [u8]);
 
 /// Finds the good frames with records in `bytes`, which start at `offset` in their segment, at
 /// whatever place they start. Values may look like frames, even at every byte. So the search looks
@@ -206,7 +201,7 @@ fn find_frames<'a>(bytes: &'a [u8], offset: u64, segment: &SegmentFile) -> Vec<F
         };
         match rest.get(..len).filter(|_| may_be_one).filter(is_whole) {
             Some(records) => {
-                found.push(FoundFrame { synced, records });
+                found.push((synced, records));
                 start += FRAME_HEADER_BYTES + len;
             }
             None => start += 1,
@@ -247,7 +242,7 @@ mod tests {
             bytes.extend_from_slice(frame.seal(SALT, synced));
         }
         let found = find_frames(&bytes, 0, &segment());
-        assert_eq!(found.iter().map(|frame| frame.synced).collect::<Vec<_>>(), [500, 900]);
+        assert_eq!(found.iter().map(|frame| frame.0).collect::<Vec<_>>(), [500, 900]);
         // Without the start of a frame, its value holds none.
         assert_eq!(
             find_frames(&bytes[1_001..1_000 + frame.records().len()], 1_001, &segment()),

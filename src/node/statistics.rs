@@ -11,14 +11,14 @@ pub struct Statistic {
     pub field: &'static str,
     /// Its name in `/metrics`, without the prefix `kvstore_`, which all names have except those
     /// with `process_`; empty if that does not show it.
-    pub metric: &'static str,
+    pub metric: String,
     /// Its current value.
     pub value: String,
 }
 
 /// A statistic that is shown everywhere, but `INFO` calls it as Redis does.
-pub(crate) fn named(field: &'static str, metric: &'static str, value: impl ToString) -> Statistic {
-    Statistic { field, metric, value: value.to_string() }
+pub(crate) fn named(field: &'static str, metric: &str, value: impl ToString) -> Statistic {
+    Statistic { field, metric: metric.into(), value: value.to_string() }
 }
 
 /// A statistic that only `INFO` shows.
@@ -37,12 +37,9 @@ pub(crate) fn both(name: &'static str, value: impl ToString) -> Statistic {
 }
 
 /// A counter that is shown everywhere. Its metric ends in `_total`.
-macro_rules! counter {
-    ($field:literal, $counter:expr) => {
-        named($field, concat!($field, "_total"), read(&$counter))
-    };
+pub(crate) fn counter(field: &'static str, value: u64) -> Statistic {
+    named(field, &format!("{field}_total"), value)
 }
-pub(crate) use counter;
 
 /// The page of the manual about the metrics.
 const PAGE: &str = include_str!("../book/metrics.md");

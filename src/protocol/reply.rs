@@ -92,11 +92,11 @@ impl Reply<'_> {
                 self.header(b'=', ("txt:".len() + text.len()) as i64);
                 self.out.extend(format!("txt:{text}\r\n").into_bytes());
             }
-            (Answer::List(answers), form) => {
-                if form == Form::Lines {
-                    answers.iter().for_each(|answer| self.answer(answer));
-                    return self.word("");
-                }
+            (Answer::List(answers), Form::Lines) => {
+                answers.iter().for_each(|answer| self.answer(answer));
+                self.word("");
+            }
+            (Answer::List(answers), _) => {
                 self.list(answers.len());
                 answers.iter().for_each(|answer| self.answer(answer));
             }

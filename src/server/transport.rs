@@ -125,11 +125,8 @@ impl Transport {
         if input.unread().len() >= limits.unread_bytes_max {
             return Ok(false);
         }
-        match self.read_now(input.room(limits)) {
-            Ok(len) => {
-                input.filled(len);
-                Ok(len > 0)
-            }
+        match self.read_now(input.room(limits)).inspect(|len| input.filled(*len)) {
+            Ok(len) => Ok(len > 0),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
             Err(error) => Err(error),
         }

@@ -66,20 +66,17 @@ impl Replicator for Eventual {
 
     fn statistics(&self, peers: &[PeerStatus], size: &Size) -> Vec<Statistic> {
         let (replication, counters) = (&self.0, &self.0.counters);
+        let refused = read(&counters.records_refused);
         vec![
             info("queued_keys", peers.iter().map(|peer| peer.queued_keys).sum::<usize>()),
             info("lag_ms_max", peers.iter().map(|peer| peer.lag_ms).max().unwrap_or(0)),
-            counter!("records_merged", counters.records_merged),
-            named(
-                "records_refused_clock_skew",
-                "records_refused_total",
-                read(&counters.records_refused),
-            ),
-            counter!("links_broken", counters.links_broken),
+            counter("records_merged", read(&counters.records_merged)),
+            named("records_refused_clock_skew", "records_refused_total", refused),
+            counter("links_broken", read(&counters.links_broken)),
             info("queue_overflows", replication.queue_overflows()),
-            counter!("syncs_finished", counters.syncs_finished),
+            counter("syncs_finished", read(&counters.syncs_finished)),
             both("tombstones", size.tombstones),
-            counter!("tombstones_dropped", counters.tombstones_dropped),
+            counter("tombstones_dropped", read(&counters.tombstones_dropped)),
         ]
     }
 

@@ -18,7 +18,6 @@ mod eventual;
 mod raft;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, Mutex, Once};
 
 use log::info;
@@ -65,7 +64,14 @@ impl Node {
         }
         info!("the data is in {}", configuration.shown_directory());
         if configuration.raft.is_on {
-            return Node::open_with_consensus(&configuration, directory);
+            let open = |target: Recipient| Durability::open(directory, &configuration, target);
+            let (store, ground, durability) = recover_log(&configuration, open)?;
+            let (ids, log) = ((durability.node_file.node_id, new_run_id()), durability.log.clone());
+            let ground = checked(ground, &configuration)?;
+            let consensus = Consensus::new(&configuration, ids, store.clone(), log, ground);
+            durability.start_compaction(&store, Some(Box::new(Arc::clone(&consensus))))?;
+            let (durability, raft) = (Some(Arc::new(durability)), Box::new(Raft(consensus)));
+            return Ok(Node::with(configuration, ids, store, Arc::default(), durability, raft));
         }
         let store = Arc::new(KeyValueStore::new());
         let target = Recipient::Store(&store);
@@ -144,25 +150,6 @@ impl Node {
              cluster",
             store.size().keys,
             configuration.replication.cluster
-        ))
-    }
-
-    fn open_with_consensus(configuration: &Configuration, directory: &Path) -> Result<Self> {
-        let open = |target: Recipient| Durability::open(directory, configuration, target);
-        let (store, ground, durability) = recover_log(configuration, open)?;
-        let ground = checked(ground, configuration)?;
-        let (ids, log) = ((durability.node_file.node_id, new_run_id()), &durability.log);
-        let consensus =
-            Consensus::new(configuration, ids, Arc::clone(&store), Arc::clone(log), ground);
-        durability.start_compaction(&store, Some(Box::new(Arc::clone(&consensus))))?;
-        let (configuration, replicator) = (configuration.clone(), Box::new(Raft(consensus)));
-        Ok(Node::with(
-            configuration,
-            ids,
-            store,
-            Arc::default(),
-            Some(Arc::new(durability)),
-            replicator,
         ))
     }
 

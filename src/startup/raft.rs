@@ -16,7 +16,7 @@ use crate::node::commit_point::Marks;
 use crate::node::replicator::{
     ChangeRequest, Context, DataSession, Leadership, Look, LookAll, Replicator, Status,
 };
-use crate::node::statistics::{Statistic, both, counter, info, metric, named};
+use crate::node::statistics::{Statistic, both, counter, info, metric};
 use crate::node::{Node, PeerStatus, wall_clock_ms};
 use crate::peers::acceptor::Acceptor;
 use crate::peers::inbound::Greeted;
@@ -253,19 +253,15 @@ impl Replicator for Raft {
                 both("raft_durable_index", replica.durable_index),
                 both("raft_voters", voters),
                 both("raft_learners", all - voters),
-                named("raft_elections", "raft_elections_total", counts.elections),
-                named("raft_leader_changes", "raft_leader_changes_total", counts.leader_changes),
-                named(
-                    "raft_states_installed",
-                    "raft_states_installed_total",
-                    counts.states_installed,
-                ),
-                named("raft_read_rounds", "raft_read_rounds_total", counts.read_rounds),
-                counter!("raft_refused", counters.proposals_refused),
-                counter!("raft_unknown", counters.outcomes_unknown),
-                counter!("raft_forwarded_writes", counters.writes_forwarded),
-                counter!("raft_forwarded_reads", counters.reads_forwarded),
-                counter!("links_broken", counters.links_broken),
+                counter("raft_elections", counts.elections),
+                counter("raft_leader_changes", counts.leader_changes),
+                counter("raft_states_installed", counts.states_installed),
+                counter("raft_read_rounds", counts.read_rounds),
+                counter("raft_refused", read(&counters.proposals_refused)),
+                counter("raft_unknown", read(&counters.outcomes_unknown)),
+                counter("raft_forwarded_writes", read(&counters.writes_forwarded)),
+                counter("raft_forwarded_reads", read(&counters.reads_forwarded)),
+                counter("links_broken", read(&counters.links_broken)),
             ]
         })
     }

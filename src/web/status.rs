@@ -42,9 +42,10 @@ pub fn json(node: &Node, address: SocketAddr) -> String {
         ("last_event", events::last().to_string()),
         ("history", json::array(node.metrics.samples().iter().map(sample))),
     ];
-    let statistics = metrics(node, address);
-    let statistics = statistics.map(|it| (it.metric.trim_start_matches("process_"), it.value));
-    json::object(statistics.chain(rest))
+    let metrics: Vec<Statistic> = metrics(node, address).collect();
+    let metrics =
+        metrics.iter().map(|it| (it.metric.trim_start_matches("process_"), it.value.clone()));
+    json::object(metrics.chain(rest))
 }
 
 /// `/events`: the newest lines of the log, oldest first.
@@ -89,14 +90,13 @@ pub fn prometheus(node: &Node, address: SocketAddr) -> String {
     let mut text = String::new();
     let databases = node.databases();
     let of_each = |place: usize| {
-        let counts = databases.iter();
-        counts
-            .map(|(db, counts)| (format!("{{db=\"db{db}\"}}"), counts[place].to_string()))
-            .collect()
+        let sample =
+            |(db, it): (_, &[usize; 2])| (format!("{{db=\"db{db}\"}}"), it[place].to_string());
+        databases.iter().map(sample).collect()
     };
     for Statistic { metric, value, .. } in metrics(node, address) {
         let prefix = if metric.starts_with("process_") { "" } else { "kvstore_" };
-        let samples: Vec<(String, String)> = match metric {
+        let samples: Vec<(String, String)> = match &*metric {
             "db_keys" => of_each(0),
             "db_keys_expiring" => of_each(1),
             _ => vec![(String::new(), value)],

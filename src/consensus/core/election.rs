@@ -43,13 +43,8 @@ impl Replica {
         let Role::Candidate(campaign) = &self.role else {
             return;
         };
-        if !self.members().has_majority(|id| campaign.granted.contains(&id)) {
-            return;
-        }
-        if campaign.is_trial {
-            self.campaign(false);
-        } else {
-            self.lead();
+        if self.members().has_majority(|id| campaign.granted.contains(&id)) {
+            if campaign.is_trial { self.campaign(false) } else { self.lead() }
         }
     }
 

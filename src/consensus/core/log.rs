@@ -43,9 +43,7 @@ impl Log {
     /// already on disk.
     pub fn recovered(base: EntryId, entries: Vec<Arc<Entry>>) -> Self {
         let mut log = Log { base, ..Log::default() };
-        for entry in entries {
-            log.push(entry);
-        }
+        entries.into_iter().for_each(|entry| log.push(entry));
         log
     }
 
