@@ -35,7 +35,10 @@ use table::{Measured, json, table};
 pub fn run(options: &BenchOptions) -> Result<()> {
     let requests = LoadRequests::new(options);
     let (password, timeout) = (options.target.password()?, options.target.silence_timeout());
-    let connect = |at: &String| Client::connect_any(vec![at.clone()], password.clone(), timeout);
+    let connect = |address: &String| {
+        let client = Client::connect_any(vec![address.clone()], password.clone(), timeout);
+        client.map_err(|error| Error::Fatal(error.to_string()))
+    };
     let mut nodes = vec![options.target.address()];
     nodes.extend(options.also.clone());
     // The addresses of each server's nodes.
