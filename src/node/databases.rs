@@ -23,8 +23,8 @@ pub struct Page {
     pub next: u64,
 }
 
-/// What to list. A listing ends at the first of the limits that it reaches, but always with all keys
-/// of a place.
+/// What to list. A listing ends at the first of the limits that it reaches, but always with all
+/// keys of a place.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing<'p> {
     /// Where to begin.

@@ -1,6 +1,7 @@
 //! Whether this node is ready for requests, for `/readyz`, and whether clients may wait at it.
 
 use super::{Node, PeerStatus};
+use crate::clock::{self, TOLERANCE_MS};
 use crate::error::{Code, Error, Result};
 use crate::metrics::read;
 use crate::starting;
@@ -39,6 +40,34 @@ impl Node {
     pub fn read_only(&self) -> Option<String> {
         let reason = self.log()?.read_only_reason()?;
         Some(format!("read-only: {reason}"))
+    }
+
+    /// The peers, one for each address: of a node and the one that has replaced it, the live one.
+    pub fn peers_by_address(&self) -> Vec<PeerStatus> {
+        let mut peers = self.peers();
+        peers.sort_by_key(|peer| (peer.address.clone(), peer.state != "live"));
+        peers.dedup_by(|second, first| second.address == first.address);
+        peers
+    }
+
+    /// Whose clock is wrong, one line each. The node serves, because most clocks decide about the
+    /// time.
+    pub fn wrong_clocks(&self) -> String {
+        let line = |whose: &str, ms: i64, other: &str| {
+            let (seconds, way) =
+                ((ms.abs() + 500) / 1_000, if ms > 0 { "ahead of" } else { "behind" });
+            let line =
+                format!("{whose} is {seconds} s {way} {other}; set the wrong one right (NTP)\n");
+            (ms.abs() > TOLERANCE_MS).then_some(line)
+        };
+        let of_peer = |it: &PeerStatus| {
+            line(&format!("the clock of {}", it.address), it.clock_ahead_ms, "this machine's")
+        };
+        let clock = clock::of_this_process();
+        // After a sleep, the machine's clock is right, but no other clock has confirmed it yet.
+        let own = line("this machine's clock", clock.own_ahead_ms(), "the cluster's time");
+        own.filter(|_| clock.is_confirmed())
+            .unwrap_or_else(|| self.peers_by_address().iter().filter_map(of_peer).collect())
     }
 
     /// Whether clients may wait for a change here. A node that stops lets nobody wait, and the last

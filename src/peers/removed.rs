@@ -44,7 +44,7 @@ impl MemberList {
     /// Bans these ids for good. If there would be too many bans, it bans none of them, because a
     /// node whose ban is not kept would come back.
     pub(super) fn take_bans(&mut self, ids: &[u64], are_new: bool) -> Result<()> {
-        // Only a member removes this node: see `belonging`.
+        // Only a member removes this node: see `membership`.
         let is_new = |id: &u64| !self.bans.contains(id) && *id != self.identity.node_id;
         let new: BTreeSet<u64> = ids.iter().copied().filter(is_new).collect();
         if self.bans.len() + new.len() > BANS_MAX {

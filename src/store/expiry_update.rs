@@ -30,8 +30,7 @@
 //!
 //! **Peers.** A link sends an update when only the expiry of a key has changed. A peer that lacks
 //! the value answers with the key, and gets the whole record next. Until then, the change does not
-//! count as held by the peer. A peer of version 0.2.0 always gets whole records, and so does every
-//! peer in a comparison.
+//! count as held by the peer. A comparison always sends whole records.
 //!
 //! **What is left out.** Transactions, scripts and nodes with `--raft` write the whole value. So do
 //! values of less than [`VALUE_BYTES_MIN`]: a release that does not know expiry updates refuses a

@@ -104,11 +104,8 @@ pub fn prometheus(node: &Node, address: SocketAddr) -> String {
         family(&mut text, &format!("{prefix}{metric}"), samples);
     }
     latency(&mut text, node);
-    let mut peers = node.peers();
-    // Two nodes with one address would be one series twice, which Prometheus refuses. The one that
-    // has taken the other's place is live.
-    peers.sort_by_key(|peer| (peer.address.clone(), peer.state != "live"));
-    peers.dedup_by(|second, first| second.address == first.address);
+    // Two nodes with one address would be one series twice, which Prometheus refuses.
+    let peers = node.peers_by_address();
     let label = |peer: &PeerStatus| format!("{{peer={}}}", json::string(peer.address.as_bytes()));
     let peers: Vec<_> = peers.iter().map(|peer| (label(peer), peer.statistics())).collect();
     for (place, Statistic { metric, .. }) in PeerStatus::default().statistics().iter().enumerate() {

@@ -9,9 +9,6 @@
 //! the position of each entry ([`Log::wrote`]). When more of the log is on disk, call
 //! [`Replica::saved`]. Send no term or vote before the last [`LogRecord::Term`] is on disk
 //! (rule 1).
-//!
-//! Files: `election` handles votes, `leading` sends APPENDs, `following` receives them, `proposing`
-//! handles requests of clients, `changing` changes the members, and `view` has the accessors.
 
 use std::sync::Arc;
 
