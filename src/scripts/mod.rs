@@ -43,8 +43,6 @@ mod compiler;
 mod format;
 mod library;
 mod machine;
-#[cfg(test)]
-mod tests;
 mod tokens;
 mod touched;
 mod values;
@@ -152,3 +150,6 @@ fn run(script: &Script, arguments: Words, node: &Node, batch: &mut Batch) -> Res
     }
     Err(Error::refused("others change the keys of this script all the time (nothing was changed)"))
 }
+
+#[cfg(test)]
+mod tests;
