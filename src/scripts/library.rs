@@ -2,25 +2,46 @@
 
 use std::sync::Arc;
 
+use super::evaluator::{Evaluator, STEP};
 use super::format::format;
-use super::machine::{STEP, VirtualMachine};
 use super::values::Value::{self, Is, Nil, Number, Table, Text};
-use super::values::{number_in, whole};
+use super::values::{Elements, number_in, whole};
 use crate::command::operation::Answer;
 use crate::error::{Error, Result};
 
 /// The names of the functions. A script with any other name is refused.
-#[rustfmt::skip]
-pub const FUNCTIONS: [&str; 25] = [
-    "error", "ipairs", "pairs", "tonumber", "tostring", "type", "unpack",
-    "math.abs", "math.ceil", "math.floor", "math.max", "math.min",
-    "redis.call", "redis.error_reply", "redis.pcall", "redis.replicate_commands",
-    "redis.status_reply",
-    "string.format", "string.len", "string.lower", "string.sub", "string.upper",
-    "table.concat", "table.insert", "table.remove",
-];
+pub const FUNCTIONS: &str = "error ipairs pairs tonumber tostring type unpack \
+    math.abs math.ceil math.floor math.max math.min \
+    redis.call redis.error_reply redis.pcall redis.replicate_commands redis.status_reply \
+    string.format string.len string.lower string.sub string.upper \
+    table.concat table.insert table.remove";
 
-impl VirtualMachine<'_> {
+/// Deepest nesting of a reply. It is built by recursion, on the small stack of a connection.
+const REPLY_DEPTH_MAX: usize = 24;
+
+impl Evaluator<'_> {
+    /// Makes a table with this list.
+    pub fn new_table(&mut self, list: Vec<Value>) -> Value {
+        let mut elements = Elements::default();
+        elements.fill(1, list);
+        self.tables.push(elements);
+        Table(self.tables.len() - 1)
+    }
+
+    pub fn table(&mut self, table: &Value) -> Result<&mut Elements> {
+        if let Table(at) = table { Ok(&mut self.tables[*at]) } else { Err(table.is_no("table")) }
+    }
+
+    pub fn set(&mut self, table: &Value, key: &Value, value: &Value) -> Result<()> {
+        let elements = self.table(table)?;
+        if *key == Nil || key.partial_cmp(key).is_none() {
+            return Err(Error::refused("nil and nan are no keys"));
+        }
+        elements.set(key.clone(), value.clone());
+        // Long keys take long to find.
+        self.spend(2 * STEP + key.len() / STEP)
+    }
+
     /// Applies an operator, or a function that has one result.
     pub fn apply(&mut self, name: &str, arguments: &[Value]) -> Result<Value> {
         // Long texts take long to compare and to copy.
@@ -32,13 +53,19 @@ impl VirtualMachine<'_> {
             "string.format" => lengths.sum(),
             // A table has room for several elements from the start.
             "{}" => 16 * STEP,
+            "{…}" => (arguments.len() - 1) * 2 * STEP,
             _ => 0,
         })?;
         Ok(match (name, arguments) {
+            ("()" | "and" | "or", [.., last]) => last.clone(),
             // A text has no elements.
             ("[]", [Text(_), _]) => Nil,
             ("[]", [table, key]) => self.table(table)?.get(key),
             ("{}", _) => self.new_table(Vec::new()),
+            ("{…}", [table, list @ ..]) => {
+                self.table(table)?.fill(1, list.to_vec());
+                table.clone()
+            }
             ("..", _) => self.joined(arguments, &Nil)?,
             ("#", [table @ Table(_)]) => Number(self.table(table)?.len as f64),
             ("redis.call" | "redis.pcall", _) => self.command(arguments, name == "redis.call")?,
@@ -50,37 +77,43 @@ impl VirtualMachine<'_> {
                 let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
                 self.named("err", &[code, text].concat())?
             }
-            ("error", _) => self.raise(arguments.first().unwrap_or(&Nil))?,
+            ("error", _) => {
+                // The reason is a table as `redis.pcall` returns it, or any other value.
+                let reason = arguments.first().unwrap_or(&Nil);
+                let line = match self.field(reason, "err") {
+                    Text(line) => line.to_vec(),
+                    _ => [b"ERR ", &shown(reason)[..]].concat(),
+                };
+                self.raised = Some(Answer::Failed(String::from_utf8_lossy(&line).into()));
+                return Err(Error::refused("the script has ended itself"));
+            }
             ("table.concat", [table, rest @ ..]) => {
                 let elements = self.elements(table, rest.get(1..).unwrap_or_default())?;
                 self.joined(&elements, rest.first().unwrap_or(&Nil))?
             }
-            ("table.insert", [table, element] | [table, _, element]) => {
-                let end = self.table(table)?.len + 1;
-                let place = if arguments.len() == 2 { end } else { whole_at(arguments, 1, None)? };
+            ("table.insert", [table, place @ .., element]) if place.len() <= 1 => {
+                let end = place.is_empty().then_some(self.table(table)?.len + 1);
+                let place = whole_at(place, 0, end)?;
                 let moved = self.elements(table, &[Number(place as f64)])?;
                 self.table(table)?.fill(place, [vec![element.clone()], moved].concat());
                 Nil
             }
-            ("table.remove", [table, ..]) => {
-                let len = self.table(table)?.len;
-                let place = whole_at(arguments, 1, Some(len))?;
-                if !(1..=len).contains(&place) {
-                    return Ok(Nil);
-                }
-                // With the `nil` behind the last element, which ends the list there.
-                let moved = [place, len + 1].map(|place| Number(place as f64));
-                let mut moved = self.elements(table, &moved)?;
-                let removed = moved.remove(0);
-                self.table(table)?.fill(place, moved);
-                removed
-            }
-            _ => {
-                let value = calculated(name, arguments)?;
-                self.spend(value.len())?;
-                value
-            }
+            ("table.remove", [table, place @ ..]) => self.remove(table, place)?,
+            _ => calculated(name, arguments).and_then(|it| self.spend(it.len()).and(Ok(it)))?,
         })
+    }
+
+    /// Removes the element at a place of a list, or the last one, and returns it.
+    fn remove(&mut self, table: &Value, place: &[Value]) -> Result<Value> {
+        let len = self.table(table)?.len;
+        let place = whole_at(place, 0, Some(len))?;
+        if !(1..=len).contains(&place) {
+            return Ok(Nil);
+        }
+        // With the `nil` behind the last element, which ends the list there.
+        let moved = self.elements(table, &[place, len + 1].map(|place| Number(place as f64)))?;
+        self.table(table)?.fill(place, moved[1..].to_vec());
+        Ok(moved[0].clone())
     }
 
     /// The elements of a list from one place to another, or to its end.
@@ -137,17 +170,31 @@ impl VirtualMachine<'_> {
     fn named(&mut self, name: &str, text: &[u8]) -> Result<Value> {
         self.spend(text.len())?;
         let table = self.new_table(Vec::new());
-        self.set(&table, name.into(), text.into())?;
-        Ok(table)
+        self.set(&table, &name.into(), &text.into()).and(Ok(table))
     }
 
-    /// Ends the script with an error: a table as `redis.pcall` returns it, or the text of a value.
-    fn raise(&mut self, reason: &Value) -> Result<Value> {
-        let own = if let Table(_) = reason { self.table(reason)?.get(&"err".into()) } else { Nil };
-        let line =
-            if let Text(line) = own { line } else { [b"ERR ", &shown(reason)[..]].concat().into() };
-        self.raised = Some(Answer::Failed(String::from_utf8_lossy(&line).into()));
-        Err(Error::refused("the script has ended itself"))
+    /// What the client gets for a value. A table with `err` or `ok` is an error or a status. Any
+    /// other one is a list, which ends before its first missing element.
+    pub fn answer(&mut self, value: &Value, depth: usize) -> Result<Answer> {
+        self.spend(STEP + value.len())?;
+        match (value, self.field(value, "err"), self.field(value, "ok")) {
+            _ if depth > REPLY_DEPTH_MAX => Err(Error::refused("the reply nests too deeply")),
+            (Is(true), ..) => Ok(Answer::Integer(1)),
+            (Number(number), ..) => Ok(Answer::Integer(whole(*number))),
+            (Text(text), ..) => Ok(Answer::Value(text.to_vec())),
+            (_, Text(error), _) => Ok(Answer::Failed(String::from_utf8_lossy(&error).into())),
+            (_, _, Text(status)) => Ok(Answer::Word(String::from_utf8_lossy(&status).into())),
+            (Table(_), ..) => {
+                let elements = self.elements(value, &[])?.into_iter().take_while(|it| *it != Nil);
+                elements.map(|element| self.answer(&element, depth + 1)).collect()
+            }
+            _ => Ok(Answer::Null),
+        }
+    }
+
+    /// The element of a table with this name. Any other value has none.
+    fn field(&self, value: &Value, name: &str) -> Value {
+        if let Table(place) = value { self.tables[*place].get(&name.into()) } else { Nil }
     }
 }
 
@@ -161,8 +208,7 @@ pub fn wrong(name: &str, values: &[Value]) -> Error {
 fn whole_at(arguments: &[Value], place: usize, absent: Option<i64>) -> Result<i64> {
     let value = arguments.get(place).unwrap_or(&Nil);
     let absent = absent.filter(|_| *value == Nil);
-    let number = absent.or_else(|| value.number().map(whole));
-    number.ok_or_else(|| Error::refused(format!("a {} is no number", value.kind())))
+    absent.or_else(|| value.number().map(whole)).ok_or_else(|| value.is_no("number"))
 }
 
 /// What `tostring` makes of a value.
@@ -175,7 +221,8 @@ fn shown(value: &Value) -> Arc<[u8]> {
 fn calculated(name: &str, arguments: &[Value]) -> Result<Value> {
     let wrong = || wrong(name, arguments);
     let first = arguments.first().ok_or_else(wrong)?;
-    let (number, text) = (|| first.number().ok_or_else(wrong), || first.text(14).ok_or_else(wrong));
+    let number = |place: usize| arguments[place].number().ok_or_else(wrong);
+    let text = || first.text(14).ok_or_else(wrong);
     let has_order = matches!(arguments, [Number(_), Number(_)] | [Text(_), Text(_)]);
     Ok(match (name, arguments) {
         ("not", _) => Is(!first.holds()),
@@ -185,6 +232,13 @@ fn calculated(name: &str, arguments: &[Value]) -> Result<Value> {
         ("<=", [_, second]) if has_order => Is(first <= second),
         (">", [_, second]) if has_order => Is(first > second),
         (">=", [_, second]) if has_order => Is(first >= second),
+        ("-", [_]) => Number(-number(0)?),
+        ("-", _) => Number(number(0)? - number(1)?),
+        ("+", _) => Number(number(0)? + number(1)?),
+        ("*", _) => Number(number(0)? * number(1)?),
+        ("/", _) => Number(number(0)? / number(1)?),
+        ("%", _) => Number(number(0)? - (number(0)? / number(1)?).floor() * number(1)?),
+        ("^", _) => Number(number(0)?.powf(number(1)?)),
         ("#", [Text(text)]) => Number(text.len() as f64),
         ("type", _) => first.kind().into(),
         ("tostring", _) => Text(shown(first)),
@@ -195,9 +249,15 @@ fn calculated(name: &str, arguments: &[Value]) -> Result<Value> {
                 .map_or(Nil, |number| Number(number as i128 as u64 as f64)),
             _ => return Err(wrong()),
         },
-        ("math.abs", _) => Number(number()?.abs()),
-        ("math.ceil", _) => Number(number()?.ceil()),
-        ("math.floor", _) => Number(number()?.floor()),
+        ("math.abs", _) => Number(number(0)?.abs()),
+        ("math.ceil", _) => Number(number(0)?.ceil()),
+        ("math.floor", _) => Number(number(0)?.floor()),
+        ("math.max" | "math.min", _) => {
+            // Not `f64::max`, which treats `nan` in another way than Lua.
+            let beats = if name == "math.max" { f64::gt } else { f64::lt };
+            let better = |best, at| number(at).map(|it| if beats(&it, &best) { it } else { best });
+            Number((1..arguments.len()).try_fold(number(0)?, better)?)
+        }
         ("string.len", _) => Number(text()?.len() as f64),
         ("string.lower", _) => Text(text()?.to_ascii_lowercase().into()),
         ("string.upper", _) => Text(text()?.to_ascii_uppercase().into()),
@@ -211,29 +271,6 @@ fn calculated(name: &str, arguments: &[Value]) -> Result<Value> {
             let end = from_start(whole_at(arguments, 2, Some(-1))?).clamp(0, len);
             text.get(start as usize..end as usize).unwrap_or_default().into()
         }
-        _ => Number(arithmetic(name, arguments).ok_or_else(wrong)?),
-    })
-}
-
-fn arithmetic(name: &str, arguments: &[Value]) -> Option<f64> {
-    let (left, right) = (arguments.first()?.number()?, arguments.last()?.number()?);
-    // The first one that no other is before.
-    let first = |is_before: fn(&f64, &f64) -> bool| {
-        let mut numbers = arguments.iter().map(Value::number);
-        numbers.try_fold(left, |first, it| {
-            it.map(|it| if is_before(&it, &first) { it } else { first })
-        })
-    };
-    Some(match name {
-        "-" if arguments.len() == 1 => -left,
-        "+" => left + right,
-        "-" => left - right,
-        "*" => left * right,
-        "/" => left / right,
-        "%" => left - (left / right).floor() * right,
-        "^" => left.powf(right),
-        "math.max" => first(f64::gt)?,
-        "math.min" => first(f64::lt)?,
-        _ => return None,
+        _ => return Err(wrong()),
     })
 }

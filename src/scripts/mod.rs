@@ -11,23 +11,23 @@
 //! know them.
 //!
 //! ```text
-//! EVAL ─► tokens ─► compiler ─► instructions, kept for the next time
-//!                                    │
-//!                                 machine ─► Touched: watch and read keys, remember changes
-//!                                    ▲                        │
-//!                                    └── a key has changed ── commit: one transaction ─► reply
+//! EVAL ─► tokens ─► parser ─► a tree, kept for the next time
+//!                                │
+//!                            evaluator ─► Touched: watch and read keys, remember changes
+//!                                ▲                        │
+//!                                └── a key has changed ── commit: one transaction ─► reply
 //! ```
 //!
-//! The machine has a stack of values. `2 + x` becomes three instructions: push 2, push the variable
-//! `x`, and apply `+`, which takes both and pushes the sum. A jump back makes a loop. A call stores
-//! where to go on, so functions call themselves as often as the budget allows, on a thread with a
-//! small stack.
+//! `2 + x` becomes a tree: `+` with the children `2` and `x`. The evaluator pushes the value of
+//! each child on a stack, and `+` replaces both with their sum. The evaluator does not recurse: it
+//! keeps the unfinished trees in a list. So functions call themselves as often as the budget
+//! allows, on a thread with a small stack.
 //!
 //! **The rules.**
 //! - A script with an unknown word is refused before it runs, and the error names the word.
 //! - A script sees its own changes. Others see all of them, or none.
 //! - As in Redis, an error in the middle does not undo what was done before.
-//! - Each instruction and each text that is made costs a part of a budget, so every script ends.
+//! - Each step and each text that is made costs a part of a budget, so every script ends.
 //!
 //! **What is left out.** Of Lua: `repeat`, global variables, functions with any number of
 //! arguments, calls without parentheses (`f{}`), methods of tables, metatables, patterns, fractions
@@ -35,14 +35,14 @@
 //! `MULTI`, replies of RESP3 (`{ double = 1.5 }`), and commands that are not about single keys,
 //! except `TIME` and `SELECT`.
 //!
-//! Files: `tokens` divides a script into tokens, and `compiler` turns them into instructions, which
-//! `machine` executes. `values` has what it calculates with, `library` the operators and functions,
+//! Files: `tokens` divides a script into tokens, and `parser` turns them into a tree, which
+//! `evaluator` runs. `values` has what it calculates with, `library` the operators and functions,
 //! and `touched` executes commands.
 
-mod compiler;
+mod evaluator;
 mod format;
 mod library;
-mod machine;
+mod parser;
 mod tokens;
 mod touched;
 mod values;
@@ -58,7 +58,7 @@ use crate::locks::lock;
 use crate::node::{Batch, Node};
 use crate::numbers::not_an_integer;
 use crate::sha1::sha1;
-use machine::Script;
+use evaluator::Tree;
 use touched::Touched;
 use values::Value;
 
@@ -71,7 +71,7 @@ const SCRIPTS_MAX: usize = 500;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A script, with whether it came with `SCRIPT LOAD`, and when. The smallest is forgotten first.
-type Known = ((bool, Instant), Arc<Script>);
+type Known = ((bool, Instant), Arc<Tree>);
 
 /// The scripts that this process knows, by their SHA-1.
 static SCRIPTS: Mutex<BTreeMap<Vec<u8>, Known>> = Mutex::new(BTreeMap::new());
@@ -102,7 +102,7 @@ pub fn answer(words: Words, node: &Node, batch: &mut Batch) -> Result<Answer> {
 }
 
 /// Returns a script with its SHA-1, and remembers it.
-fn load(text: &[u8], is_loaded: bool) -> Result<(Vec<u8>, Arc<Script>)> {
+fn load(text: &[u8], is_loaded: bool) -> Result<(Vec<u8>, Arc<Tree>)> {
     let id = sha1(text).into_bytes();
     if let Some(((was_loaded, _), script)) = lock(&SCRIPTS).get_mut(&id) {
         *was_loaded |= is_loaded;
@@ -111,7 +111,7 @@ fn load(text: &[u8], is_loaded: bool) -> Result<(Vec<u8>, Arc<Script>)> {
     if text.len() > SCRIPT_BYTES_MAX {
         return Err(Error::refused(format!("a script has at most {SCRIPT_BYTES_MAX} bytes")));
     }
-    let script = Arc::new(compiler::compile(&tokens::tokens(text)?)?);
+    let script = Arc::new(parser::parse(text)?);
     let mut scripts = lock(&SCRIPTS);
     if scripts.len() >= SCRIPTS_MAX {
         let oldest = scripts.iter().min_by_key(|(_, (rank, _))| *rank).map(|(id, _)| id.clone());
@@ -134,7 +134,7 @@ pub fn shown(answer: Answer) -> Answer {
 
 /// Runs a script until its transaction succeeds. `arguments` are the number of keys, the keys, and
 /// what else the script gets.
-fn run(script: &Script, arguments: Words, node: &Node, batch: &mut Batch) -> Result<Answer> {
+fn run(script: &Tree, arguments: Words, node: &Node, batch: &mut Batch) -> Result<Answer> {
     let count: usize = number(arguments.get(0)).ok_or_else(not_an_integer)?;
     let values: Vec<Value> = arguments.from(1).iter().map(Value::from).collect();
     let lists = values
@@ -143,7 +143,7 @@ fn run(script: &Script, arguments: Words, node: &Node, batch: &mut Batch) -> Res
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         let mut touched = Touched::new(node, batch);
-        let result = machine::run(script, lists.into(), &mut |words| touched.execute(words));
+        let result = evaluator::run(script, lists.into(), &mut |words| touched.execute(words));
         if touched.has_failed || touched.commit()? {
             return result;
         }

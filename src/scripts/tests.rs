@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::values::Value;
-use super::{compiler, machine, tokens};
+use super::{evaluator, parser};
 use crate::command::operation::Answer;
 use crate::error::Result;
 
@@ -11,9 +11,9 @@ use crate::error::Result;
 const STACK_BYTES: usize = 176 * 1024;
 
 fn run(script: &[u8]) -> Result<Answer> {
-    let script = compiler::compile(&tokens::tokens(script)?)?;
+    let script = parser::parse(script)?;
     let list = [Value::from(&b"key"[..]), Value::from(&b"7"[..])];
-    machine::run(&script, [&list, &list], &mut |words| Ok(Answer::Value(words.concat())))
+    evaluator::run(&script, [&list, &list], &mut |words| Ok(Answer::Value(words.concat())))
 }
 
 /// Words that often stand beside each other.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use crate::error::Error;
 use crate::numbers::significant;
 
-/// A value. A table lists its elements in the order of their keys, so the numbered ones come first.
+/// A value of a script. The order of the variants is that of the keys in a table.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 pub enum Value {
     Number(f64),
@@ -96,6 +97,11 @@ impl Value {
         if let Text(text) = self { text.len() } else { 0 }
     }
 
+    /// The error for a value that is not of this type.
+    pub fn is_no(&self, kind: &str) -> Error {
+        Error::refused(format!("a {} is no {kind}", self.kind()))
+    }
+
     /// The name of its type.
     pub fn kind(&self) -> &'static str {
         match self {
@@ -147,10 +153,9 @@ impl Elements {
         self.by_key.get(key).cloned().unwrap_or(Nil)
     }
 
-    /// The element after this key with its key, or the first one after `nil`, or nothing.
-    pub fn next(&self, key: &Value) -> Vec<Value> {
+    /// The key after this one, the first one after `nil`, and `nil` after the last one.
+    pub fn key_after(&self, key: &Value) -> Value {
         let start = if *key == Nil { Unbounded } else { Excluded(key) };
-        let next = self.by_key.range((start, Unbounded)).next();
-        next.map_or(Vec::new(), |(key, element)| vec![key.clone(), element.clone()])
+        self.by_key.range((start, Unbounded)).next().map_or(Nil, |(key, _)| key.clone())
     }
 }
