@@ -133,11 +133,14 @@ impl<'s> Evaluator<'s> {
             (If | While, Some(block @ Tree(Block, _)), _) => {
                 self.stack.truncate(base);
                 // The block behind `else` has no condition.
-                match (syntax, holds.unwrap_or(true)) {
-                    (If, true) => self.enter(block),
+                let holds = holds.unwrap_or(true);
+                match (syntax, holds) {
                     (If, false) => self.visits.push(again),
-                    (_, true) => self.descend(Visit { next: 0, ..visit }, block)?,
-                    (_, false) => {}
+                    (While, true) => self.visits.push(Visit { next: 0, ..visit }),
+                    _ => {}
+                }
+                if holds {
+                    self.enter(block);
                 }
             }
             (For(count), Some(block @ Tree(Block, _)), _) => match self.next_round(base)? {
