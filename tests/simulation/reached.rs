@@ -1,105 +1,60 @@
 //! What the schedules reached. A check of something that never happens shows nothing.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Formatter, Result};
 
-/// Kinds of trouble, and of states that only trouble leads to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Event {
-    MessageLost,
-    MessageDelivered2Times,
-    MessageLate,
-    Cut,
-    OneWay,
-    RestartWithData,
-    RestartEmpty,
-    PowerLossTookWrites,
-    OldCopyBrought,
-    DirectoryCopied,
-    NodeReplaced,
-    NodeForgotten,
-    NodeWithoutSeeds,
-    ValueExpired,
-    DeletesWereForgottenAlone,
-    DeletesWereForgotten,
-    ClockForward,
-    ClockBack,
-    QuietWithWrongClocks,
-    RecordsRefused,
-    ConnectionSuperseded,
-    LinkRefused,
-    QueueOverflowed,
-    BatchFull,
-    LargeRecordSent,
-    ListInParts,
-    WaitConfirmed,
-    ValueLacking,
+/// Declares the events, and a list for each group of them.
+macro_rules! events {
+    ($($group:ident: $($name:ident),*;)*) => {
+        /// Faults, and states that only faults lead to.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Event { $($($name,)*)* }
+        $(pub const $group: &[Event] = &[$(Event::$name),*];)*
+    };
 }
 
-impl Event {
-    pub const ALL: [Event; 28] = [
-        Event::MessageLost,
-        Event::MessageDelivered2Times,
-        Event::MessageLate,
-        Event::Cut,
-        Event::OneWay,
-        Event::RestartWithData,
-        Event::RestartEmpty,
-        Event::PowerLossTookWrites,
-        Event::OldCopyBrought,
-        Event::DirectoryCopied,
-        Event::NodeReplaced,
-        Event::NodeForgotten,
-        Event::NodeWithoutSeeds,
-        Event::ValueExpired,
-        Event::DeletesWereForgottenAlone,
-        Event::DeletesWereForgotten,
-        Event::ClockForward,
-        Event::ClockBack,
-        Event::QuietWithWrongClocks,
-        Event::RecordsRefused,
-        Event::ConnectionSuperseded,
-        Event::LinkRefused,
-        Event::QueueOverflowed,
-        Event::BatchFull,
-        Event::LargeRecordSent,
-        Event::ListInParts,
-        Event::WaitConfirmed,
-        Event::ValueLacking,
-    ];
+events! {
+    NETWORK: MessageLost, MessageDuplicated, MessageLate, Cut, OneWay, NodeReplaced;
+    EVENTUAL: RestartWithData, RestartEmpty, PowerLossTookWrites, OldCopyRestored, NodeForgotten,
+        NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone, TombstoneDropped, ClockForward,
+        ClockBack, QuietWithWrongClocks, ConnectionSuperseded, LinkRefused, QueueOverflowed,
+        BatchFull, LargeRecordSent, ListInParts, WaitConfirmed;
+    EXPIRY_UPDATES: ValueLacking, RecordsRefused;
+    MACHINES: DirectoryCopied;
+    RAFT: ClusterFounded, MessageCut, Partition, Killed, PowerLost, PowerLossTookRecords, Paused,
+        DiskSlow, DiskFailed, DiskHealed, Compacted, StateBegun, StateMerged, StateRefused,
+        StateSent, StateInstalled, ReadAskedAgain, LeaderElected, TwoLeaders, LeaderDeposed,
+        EntriesCut, NodeJoined, LearnerPromoted, MemberRemoved, LeaderRemoved, WriteAnswered,
+        WriteThatNeverHappened, WriteUnknown, ReadAnswered, ReadRefused, ReadBehindAWrite,
+        DeleteWithoutEffect, WatchedKeyChanged, WatchedKeyReplaced, Flushed, WriteForwarded,
+        ReadForwarded, ForwardBroken, ForwardRefused, ForwardWithdrawn, GivenUpInQueue,
+        SiteLostPower, NewClusterBegun, SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack,
+        OtherClusterRefused, OldNodeEmptied;
 }
 
-/// How often each kind occurred.
-#[derive(Clone, Debug, Default)]
-pub struct Reached(BTreeMap<Event, u64>);
+/// How often each event occurred, and in how many runs.
+#[derive(Debug, Default)]
+pub struct Reached {
+    runs: u64,
+    times: BTreeMap<Event, u64>,
+}
 
 impl Reached {
-    pub fn add(&mut self, event: Event) {
-        self.add_times(event, 1);
+    pub fn add(&mut self, event: Event, times: u64) {
+        if times > 0 {
+            *self.times.entry(event).or_default() += times;
+        }
     }
 
-    pub fn add_times(&mut self, event: Event, times: u64) {
-        *self.0.entry(event).or_default() += times;
+    /// Adds what one run reached.
+    pub fn add_all(&mut self, run: &Reached) {
+        self.runs += 1;
+        run.times.iter().for_each(|(event, times)| self.add(*event, *times));
     }
 
-    pub fn add_all(&mut self, other: &Reached) {
-        other.0.iter().for_each(|(event, times)| self.add_times(*event, *times));
-    }
-
-    pub fn has(&self, event: Event) -> bool {
-        self.0.contains_key(&event)
-    }
-
-    pub fn missing(&self) -> Vec<Event> {
-        Event::ALL.into_iter().filter(|event| !self.0.contains_key(event)).collect()
-    }
-}
-
-impl Display for Reached {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        Event::ALL.iter().try_for_each(|event| {
-            let times = self.0.get(event).unwrap_or(&0);
-            writeln!(f, "{times:>12}  {event:?}")
-        })
+    /// If there were at least so many runs, each of these events has occurred.
+    pub fn check(&self, runs: u64, events: &[Event]) -> &Self {
+        let missing: Vec<_> = events.iter().filter(|it| !self.times.contains_key(it)).collect();
+        assert!(self.runs < runs || missing.is_empty(), "no seed reached {missing:?}");
+        self
     }
 }

@@ -1,72 +1,89 @@
-//! Plays many seeds, and finds the first that fails.
+//! Plays a schedule with many seeds, and finds one that fails.
 
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{RefUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
-use crate::nodes::Fault;
 use crate::reached::Reached;
 
-/// A schedule for a seed.
-pub type Play = fn(u64, Fault) -> Reached;
+/// Plays a schedule with one seed.
+type Play<'p> = &'p (dyn Fn(u64) -> Reached + Sync + RefUnwindSafe);
 
-/// Plays seeds on all processors: what they reached, or the first failure with its seed.
-pub fn play_all(seeds: Range<u64>, fault: Fault, play: Play) -> Result<Reached, (u64, String)> {
-    let next = AtomicU64::new(seeds.start);
-    let (failure, reached) = (Mutex::new(None), Mutex::new(Reached::default()));
+/// Declares a test for each schedule, with its numbers of seeds without and with optimization.
+macro_rules! schedules {
+    ($($file:ident::$name:ident: $few:literal, $many:literal;)*) => {$(
+        #[test]
+        fn $name() {
+            let seeds = $crate::seeds::first($few, $many);
+            $crate::seeds::passes(seeds, &|seed| Cluster::play($file::$name, seed, Bug::None));
+        }
+    )*};
+}
+
+/// Declares `Bug`, and a test for each bug: one of the seeds of each schedule catches it. A range
+/// begins at a seed that does, if that is rare. After a change of the simulation a later one will.
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident: $($schedule:path, $seeds:expr),+;)*) => {
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        pub enum Bug { #[default] None, $($(#[$doc])* $bug),* }
+
+        $(
+            #[test]
+            #[allow(non_snake_case)]
+            #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+            fn $bug() {$(
+                let play = |seed| Cluster::play($schedule, seed, Bug::$bug);
+                let seed = $crate::seeds::play_all($seeds, &play).err().expect("it is caught");
+                println!("caught by seed {seed}, which must pass without the bug");
+                Cluster::play($schedule, seed, Bug::None);
+            )+}
+        )*
+    };
+}
+
+/// The first seeds: few without optimization, where a seed takes ten times as long.
+pub fn first(few: u64, many: u64) -> Range<u64> {
+    0..if cfg!(debug_assertions) { few } else { many }
+}
+
+fn chosen_seed() -> Option<u64> {
+    std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"))
+}
+
+/// Plays seeds on all processors. Returns what they reached, or a seed that failed.
+pub fn play_all(seeds: Range<u64>, play: Play) -> Result<Reached, u64> {
+    let state = Mutex::new((seeds, Ok(Reached::default())));
+    let next = || state.lock().expect("no panic").0.next();
     let play_some = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end || failure.lock().expect("no panic").is_some() {
-                return;
-            }
-            match catch_unwind(AssertUnwindSafe(|| play(seed, fault))) {
-                Ok(one) => reached.lock().expect("no panic").add_all(&one),
-                Err(panic) => {
-                    let message = panic.downcast_ref::<String>().cloned();
-                    let message = message
-                        .or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
-                    let message = message.unwrap_or_else(|| "a panic".into());
-                    *failure.lock().expect("no panic") = Some((seed, message));
-                }
+        while let Some(seed) = next() {
+            match (catch_unwind(|| play(seed)), &mut *state.lock().expect("no panic")) {
+                (Ok(reached), (_, Ok(all))) => all.add_all(&reached),
+                (Ok(_), _) => {}
+                (Err(_), state) => *state = (0..0, Err(seed)),
             }
         }
     };
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(play_some))));
-    let reached = reached.into_inner().expect("no panic");
-    failure.into_inner().expect("no panic").map_or(Ok(reached), Err)
+    state.into_inner().expect("no panic").1
 }
 
-/// Every seed passes. What they reached.
+/// Every seed passes, or the one that the environment names. Returns what they reached.
 pub fn passes(seeds: Range<u64>, play: Play) -> Reached {
-    play_all(seeds, Fault::None, play)
-        .unwrap_or_else(|(seed, message)| panic!("SEED={seed}: {message}"))
+    let seeds = chosen_seed().map_or(seeds, |seed| seed..seed + 1);
+    let reached = play_all(seeds, play).unwrap_or_else(|seed| panic!("SEED={seed} fails"));
+    println!("{reached:#?}");
+    reached
 }
 
-/// How long seeds are played that were never tried.
-const NEW_FOR: Duration = Duration::from_secs(60);
-
-/// Plays seeds from the one that the environment names, or from a new one. Says which.
+/// Plays seeds for a minute, from the one that the environment names or from a new one.
 pub fn play_new(play: Play) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_secs();
-    let first = std::env::var("SEED").map_or(now, |seed| seed.parse().expect("SEED is a number"));
-    let (began, mut next) = (Instant::now(), first);
-    while began.elapsed() < NEW_FOR {
-        passes(next..next + 100, play);
-        next += 100;
+    let now = UNIX_EPOCH.elapsed().expect("a clock after 1970").as_secs();
+    let (first, began) = (chosen_seed().unwrap_or(now), Instant::now());
+    for next in (first..).step_by(100).take_while(|_| began.elapsed().as_secs() < 60) {
+        play_all(next..next + 100, play).unwrap_or_else(|seed| panic!("SEED={seed} fails"));
+        println!("seeds {first} to {} passed", next + 99);
     }
-    println!("seeds {first} to {next} passed");
-}
-
-/// The checks can fail: a mistake is found by some seed, and the same seed passes without it.
-pub fn is_caught(play: Play, fault: Fault, seeds: Range<u64>) {
-    let Err((seed, message)) = play_all(seeds, fault, play) else {
-        panic!("{fault:?} was not caught");
-    };
-    play(seed, Fault::None);
-    println!("{fault:?}: SEED={seed}: {message}");
 }
