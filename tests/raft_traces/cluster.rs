@@ -1,18 +1,14 @@
-//! A few replicas whose messages the test delivers by hand.
+//! A few replicas whose messages the test delivers by hand. Steps return the cluster, for the next.
 
 use std::sync::Arc;
 
 use kvstore::command::operation::Operation;
 use kvstore::consensus::core::entry::{Entry, Payload};
-use kvstore::consensus::core::leader::ReadRound;
-use kvstore::consensus::core::log::EntryId;
 use kvstore::consensus::core::members::{Members, RaftMember};
-use kvstore::consensus::core::membership_change::MemberChange;
-use kvstore::consensus::core::messages::{
-    AppendReply, AppendRequest, ForwardReply, VoteReply, VoteRequest,
-};
+use kvstore::consensus::core::messages::{AppendReply, AppendRequest, ForwardReply};
 use kvstore::consensus::core::proposal::{Proposal, Request};
 use kvstore::consensus::core::replica::{Ground, Replica};
+use kvstore::consensus::core::{log::EntryId, membership_change::MemberChange};
 
 use crate::machine::{Disk, Machine, Store};
 
@@ -26,29 +22,24 @@ pub fn entry(index: u64, term: u64) -> Arc<Entry> {
     Arc::new(Entry { index, term, payload: Payload::Nothing })
 }
 
-/// These nodes, all of them voters.
-pub fn voters(ids: impl IntoIterator<Item = u64>) -> Members {
-    let member = |id| (id, RaftMember { address: format!("node{id}:8080"), is_voter: true });
-    Members { cluster_id: 1, nodes: ids.into_iter().map(member).collect(), ..Members::default() }
+/// An APPEND of a term: the index and term of the entry before, the terms of its own entries, and
+/// the commit index.
+pub fn append(term: u64, (index, of): (u64, u64), terms: &[u64], commit: u64) -> AppendRequest {
+    let entries = (index + 1..).zip(terms).map(|(index, term)| entry(index, *term)).collect();
+    let previous = EntryId { index, term: of };
+    AppendRequest { term, previous, commit, round: 1, confirmed: 0, entries }
+}
+
+pub fn write(key: &str) -> Option<Operation<'_>> {
+    Some(Operation::put(key.as_bytes(), b"value"))
 }
 
 impl Cluster {
-    /// Three nodes, of which the first leads; all have its first entry.
-    pub fn led() -> Cluster {
-        let mut cluster = Cluster::of(3);
-        cluster.elect(1, &[2]);
-        cluster.replicate(1, &[2, 3]);
-        cluster
-    }
-
-    /// Nodes 1, 2, 3 …, each with a log of one entry of term 1.
-    pub fn of(count: usize) -> Self {
-        Cluster::with_logs(&vec!["1"; count])
-    }
-
     /// Nodes 1, 2, 3 …, whose logs have entries of these terms.
     pub fn with_logs(logs: &[&str]) -> Self {
-        let members = Arc::new(voters(1..=logs.len() as u64));
+        let member = |id| (id, RaftMember { address: format!("node{id}:8080"), is_voter: true });
+        let nodes = (1..=logs.len() as u64).map(member).collect();
+        let members = Arc::new(Members { cluster_id: 1, nodes, ..Members::default() });
         let mut cluster = Cluster { machines: Vec::new(), now_ms: 10_000 };
         for log in logs {
             let terms: Vec<u64> = log.split(' ').map(|term| term.parse().unwrap()).collect();
@@ -59,10 +50,21 @@ impl Cluster {
         cluster
     }
 
+    /// So many nodes, each with a log of one entry of term 1.
+    pub fn of(count: usize) -> Self {
+        Cluster::with_logs(&vec!["1"; count])
+    }
+
+    /// The same, and node 1 leads. All have its first entry.
+    pub fn led(count: usize) -> Cluster {
+        let (mut cluster, others) = (Cluster::of(count), Vec::from_iter(2..=count as u64));
+        cluster.elect(1, &others).replicate(1, &others);
+        cluster
+    }
+
     /// One more node, which starts from this.
     pub fn add(&mut self, ground: Ground) -> u64 {
-        let id = self.machines.len() as u64 + 1;
-        let disk = Disk::new(ground, Store::default());
+        let (id, disk) = (self.machines.len() as u64 + 1, Disk::new(ground, Store::default()));
         self.machines.push(Machine::start(id, disk, id, self.now_ms));
         id
     }
@@ -77,211 +79,174 @@ impl Cluster {
         &mut self.machine(id).replica
     }
 
-    // ---- What is to be seen ----
+    // ---- What a test can see ----
 
     /// The terms of the entries of a node's log.
-    pub fn log(&self, id: u64) -> String {
-        let entries = self.machines[id as usize - 1].replica.log.from(1, usize::MAX);
+    pub fn log(&mut self, id: u64) -> String {
+        let entries = self.node(id).log.from(1, usize::MAX);
         entries.iter().map(|entry| entry.term.to_string()).collect::<Vec<_>>().join(" ")
     }
 
-    pub fn commit(&self, id: u64) -> u64 {
-        self.machines[id as usize - 1].replica.commit_index
+    pub fn commit(&mut self, id: u64) -> u64 {
+        self.node(id).commit_index
     }
 
-    pub fn leads(&self, id: u64) -> bool {
-        self.machines[id as usize - 1].replica.is_leader()
+    pub fn leads(&mut self, id: u64) -> bool {
+        self.node(id).is_leader()
+    }
+
+    /// The time until a node next acts by itself.
+    pub fn timeout_ms(&mut self, id: u64) -> u64 {
+        self.node(id).next_tick_ms().saturating_sub(self.now_ms)
     }
 
     // ---- What a node does by itself ----
 
-    pub fn wait(&mut self, ms: u64) {
+    pub fn wait(&mut self, ms: u64) -> &mut Self {
         self.now_ms += ms;
+        self
     }
 
-    pub fn tick(&mut self, id: u64) {
+    pub fn tick(&mut self, id: u64) -> &mut Self {
         self.node(id).tick();
-        self.settle(id);
+        self.settle(id)
     }
 
-    /// The disk gets all, and what is committed is applied.
-    pub fn settle(&mut self, id: u64) {
+    /// The disk gets all records, and what is committed is applied.
+    pub fn settle(&mut self, id: u64) -> &mut Self {
         let machine = self.machine(id);
         machine.write();
         machine.sync(machine.disk.end());
         machine.apply();
+        self
     }
 
-    /// So long passes that this node stands for election.
-    pub fn time_out(&mut self, id: u64) {
-        self.wait(2_000);
-        let due_ms = self.node(id).next_tick_ms();
-        self.now_ms = self.now_ms.max(due_ms);
-        self.tick(id);
+    /// So much time passes that this node stands for election.
+    pub fn time_out(&mut self, id: u64) -> &mut Self {
+        let rest_ms = self.wait(2_000).timeout_ms(id);
+        self.wait(rest_ms).tick(id)
     }
 
     /// `kill -9`, and a start.
-    pub fn restart(&mut self, id: u64) {
-        let (disk, now_ms) = (self.machine(id).disk.clone(), self.now_ms);
-        *self.machine(id) = Machine::start(id, disk, id, now_ms);
+    pub fn restart(&mut self, id: u64) -> &mut Self {
+        *self.machine(id) = Machine::start(id, self.machine(id).disk.clone(), id, self.now_ms);
+        self
     }
 
-    /// A leader begins an entry with a write of one key.
-    pub fn propose(&mut self, id: u64, key: &str) -> EntryId {
-        self.begin(id, Operation::put(key.as_bytes(), b"value"))
+    pub fn compact(&mut self, id: u64) -> &mut Self {
+        self.machine(id).compact();
+        self
     }
 
-    fn begin(&mut self, id: u64, operation: Operation) -> EntryId {
-        let mut proposal = Proposal::default();
-        proposal.push(&Request { operations: vec![operation], ..Request::default() });
-        let Machine { replica, store, .. } = self.machine(id);
-        let reply = replica
-            .handle_forward(id, false, proposal.bytes(), 0, &store.real())
-            .expect("well-formed");
-        let (_, index) = reply.entries.expect("it leads");
-        EntryId { index, term: reply.term }
+    /// A node takes a write, or else a read: of its own clients, or of those of a follower.
+    pub fn forward(&mut self, from: u64, to: u64, write: Option<Operation>) -> ForwardReply {
+        let (mut proposal, is_read) = (Proposal::default(), write.is_none());
+        if let Some(write) = write {
+            proposal.push(&Request {
+                operations: vec![write],
+                wants_answers: true,
+                ..Request::default()
+            });
+        }
+        let Machine { replica, store, .. } = self.machine(to);
+        replica.handle_forward(from, is_read, proposal.bytes(), 0, &store.real()).unwrap()
     }
 
-    /// A leader appends an entry with a write of one key.
-    pub fn put(&mut self, id: u64, key: &str) -> EntryId {
-        let entry = self.propose(id, key);
+    /// A leader appends an entry with this write.
+    pub fn seal(&mut self, id: u64, write: Option<Operation>) -> &mut Self {
+        self.forward(id, id, write).entries.expect("it leads");
         self.node(id).seal();
         self.machine(id).write();
-        entry
+        self
     }
 
-    /// The same with a delete.
-    pub fn delete(&mut self, id: u64, key: &str) {
-        self.begin(id, Operation::delete(key.as_bytes()));
-        self.node(id).seal();
-        self.machine(id).write();
+    pub fn put(&mut self, id: u64, key: &str) -> &mut Self {
+        self.seal(id, write(key))
     }
 
-    pub fn change(&mut self, id: u64, change: MemberChange) -> Result<u64, String> {
-        self.node(id).change_members(&change)
+    /// A leader appends a change of the members.
+    pub fn change(&mut self, id: u64, change: MemberChange) -> &mut Self {
+        self.node(id).change_members(&change).expect("it is allowed");
+        self
     }
 
     // ---- Messages ----
 
-    /// The VOTE that a candidate has for a node, and its answer.
-    pub fn vote(&mut self, from: u64, to: u64) -> VoteReply {
-        let request = self.node(from).vote_request(to).expect("it asks each voter once");
-        let reply = self.ask_vote(from, to, &request);
-        self.node(from).take_vote(to, &request, &reply);
+    /// A candidate asks a node for its vote, if it still wants to. Returns whether it is granted.
+    pub fn ask(&mut self, from: u64, to: u64) -> Option<bool> {
+        let request = self.node(from).vote_request(to)?;
+        let reply = self.node(to).handle_vote(from, &request).expect("its disk works");
+        self.settle(to).node(from).take_vote(to, &request, &reply);
         self.settle(from);
-        reply
+        Some(reply.is_granted)
     }
 
-    pub fn ask_vote(&mut self, from: u64, to: u64, request: &VoteRequest) -> VoteReply {
-        let reply = self.node(to).handle_vote(from, request).expect("its disk is well");
-        self.settle(to);
-        reply
+    pub fn vote(&mut self, from: u64, to: u64) -> bool {
+        self.ask(from, to).expect("it asks each voter once")
     }
 
-    /// A node stands, and asks these.
-    pub fn stand(&mut self, id: u64, asked: &[u64]) {
+    /// A node stands, and asks these: in the trial, and then in the election.
+    pub fn stand(&mut self, id: u64, asked: &[u64]) -> &mut Self {
         self.time_out(id);
-        // The trial, and then the vote. A candidate that has a majority asks no more.
-        for _ in 0..2 {
-            for to in asked {
-                if let Some(request) = self.node(id).vote_request(*to) {
-                    let reply = self.ask_vote(id, *to, &request);
-                    self.node(id).take_vote(*to, &request, &reply);
-                    self.settle(id);
-                }
-            }
-        }
+        asked.repeat(2).into_iter().for_each(|to| _ = self.ask(id, to));
+        self
     }
 
-    /// As `stand`, and it wins. The first attempt may only tell it of a newer term.
-    pub fn elect(&mut self, id: u64, asked: &[u64]) {
-        self.stand(id, asked);
-        if !self.leads(id) {
-            self.stand(id, asked);
-        }
-        assert!(self.leads(id), "node {id} leads");
+    /// As `stand`, and it wins. In the first attempt it may only learn of a newer term.
+    pub fn elect(&mut self, id: u64, asked: &[u64]) -> &mut Self {
+        assert!(self.stand(id, asked).leads(id) || self.stand(id, asked).leads(id), "{id} leads");
+        self
     }
 
     /// The APPEND that a leader has for a node after a heartbeat's pause.
     pub fn send(&mut self, from: u64, to: u64) -> AppendRequest {
-        self.wait(100);
-        let request = self.node(from).append_request(to).expect("one at a time");
+        let request = self.wait(100).node(from).append_request(to).expect("one at a time");
         self.machine(from).write();
         request
-    }
-
-    /// A whole exchange with an APPEND that does not wait for a heartbeat's pause.
-    pub fn append_at_once(&mut self, from: u64, to: u64) {
-        let request = self.node(from).append_request(to).expect("the peer waits for it");
-        let reply = self.receive(from, to, &request);
-        self.answer(from, to, &request, &reply);
-    }
-
-    /// A follower asks for its clients, and gets this answer.
-    pub fn forward(
-        &mut self,
-        from: u64,
-        to: u64,
-        wants_read: bool,
-        proposals: &[u8],
-    ) -> ForwardReply {
-        let machine = self.machine(to);
-        let (replica, store) = (&mut machine.replica, &machine.store);
-        let reply = replica.handle_forward(from, wants_read, proposals, 0, &store.real());
-        machine.write();
-        reply.expect("well-formed")
-    }
-
-    /// The round that must be confirmed for a read.
-    pub fn round(&self, reply: &ForwardReply) -> ReadRound {
-        ReadRound { term: reply.term, number: reply.read.expect("the leader may answer").0 }
     }
 
     /// A node takes an APPEND, and answers when its disk has the entries.
     pub fn receive(&mut self, from: u64, to: u64, request: &AppendRequest) -> AppendReply {
         let outcome = self.node(to).handle_append(from, request).expect("taken");
-        self.settle(to);
-        self.node(to).append_reply(request, outcome).expect("the disk has it")
+        self.settle(to).node(to).append_reply(request, outcome).expect("the disk has it")
     }
 
-    /// The answer of a node reaches the leader.
-    pub fn answer(&mut self, to: u64, from: u64, request: &AppendRequest, reply: &AppendReply) {
-        self.node(to).take_append(from, request, reply);
-        self.machine(to).write();
-        self.machine(to).apply();
-    }
-
-    /// A whole exchange.
-    pub fn append(&mut self, from: u64, to: u64) -> AppendReply {
-        let request = self.send(from, to);
-        let reply = self.receive(from, to, &request);
-        self.answer(from, to, &request, &reply);
+    /// An APPEND reaches a node, and the answer reaches the leader.
+    pub fn deliver(&mut self, from: u64, to: u64, request: &AppendRequest) -> AppendReply {
+        let reply = self.receive(from, to, request);
+        self.node(from).take_append(to, request, &reply);
+        self.machine(from).write();
+        self.machine(from).apply();
         reply
     }
 
-    /// An APPEND of a node that leads a term, without entries.
-    pub fn heartbeat(&self, term: u64, index: u64, entry_term: u64) -> AppendRequest {
-        let previous = EntryId { index, term: entry_term };
-        AppendRequest { term, previous, commit: 0, round: 1, confirmed: 0, entries: Vec::new() }
-    }
-
     /// A whole exchange, with no more than so many entries.
-    pub fn append_only(&mut self, from: u64, to: u64, entries: usize) {
+    pub fn append_only(&mut self, from: u64, to: u64, entries: usize) -> &mut Self {
         let mut request = self.send(from, to);
         request.entries.truncate(entries);
-        let reply = self.receive(from, to, &request);
-        self.answer(from, to, &request, &reply);
+        self.deliver(from, to, &request);
+        self
     }
 
-    /// The leader's disk has its entries too, and everybody hears of what is committed.
-    pub fn replicate(&mut self, from: u64, to: &[u64]) {
+    pub fn append(&mut self, from: u64, to: u64) -> &mut Self {
+        self.append_only(from, to, usize::MAX)
+    }
+
+    /// Exchanges until a node has the leader's log. Returns how many that took.
+    pub fn catch_up(&mut self, from: u64, to: u64) -> usize {
+        (0..)
+            .take_while(|_| self.log(to) != self.log(from) && self.append(from, to).leads(from))
+            .count()
+    }
+
+    /// The leader's disk has its entries too, and these nodes learn what is committed.
+    pub fn replicate(&mut self, from: u64, to: &[u64]) -> &mut Self {
         self.settle(from);
-        for _ in 0..4 {
-            for id in to {
-                if self.leads(from) {
-                    self.append(from, *id);
-                }
+        for id in to.repeat(4) {
+            if self.leads(from) {
+                self.append(from, id);
             }
         }
+        self
     }
 }

@@ -15,31 +15,17 @@ fn all_followers_get_the_log_of_the_leader() {
         "1 1 1 4 4 4 4",           // (e) both
         "1 1 1 2 2 2 3 3 3 3 3",   // (f) both
     ]);
-    // The first attempt tells it of term 7.
-    cluster.stand(1, &[5]);
-    cluster.time_out(1);
-    let ask = |cluster: &mut Cluster| {
-        [2, 3, 4, 5, 6, 7].map(|id| {
-            cluster.node(1).vote_request(id).is_some_and(|request| {
-                let reply = cluster.ask_vote(1, id, &request);
-                cluster.node(1).take_vote(id, &request, &reply);
-                reply.is_granted
-            })
-        })
-    };
+    // The first attempt shows it term 7.
+    cluster.stand(1, &[5]).time_out(1);
+    let mut ask = || [2, 3, 4, 5, 6, 7].map(|id| cluster.ask(1, id) == Some(true));
     // (a), (b), (e) vote for it, (c) and (d) do not; (f) is not needed for the trial any more.
-    assert_eq!(ask(&mut cluster), [true, true, false, false, true, true]);
-    ask(&mut cluster);
+    assert_eq!(ask(), [true, true, false, false, true, true]);
+    ask();
     assert!(cluster.leads(1));
     assert_eq!(cluster.node(1).term, 8);
-    for follower in 2..=7 {
-        while cluster.log(follower) != cluster.log(1) {
-            cluster.append(1, follower);
-        }
-    }
+    (2..=7).for_each(|follower| _ = cluster.catch_up(1, follower));
     assert_eq!(cluster.log(7), format!("{leader} 8"));
-    cluster.settle(1);
-    cluster.append(1, 2);
+    cluster.settle(1).append(1, 2);
     assert_eq!(cluster.commit(1), 11);
 }
 
@@ -47,11 +33,6 @@ fn all_followers_get_the_log_of_the_leader() {
 fn a_log_that_differs_costs_one_exchange() {
     let mut cluster = Cluster::with_logs(&["1 1 1 4 4 5 5 6 6 6", "1 1 1 2 2 2 3 3 3 3 3", "1"]);
     cluster.elect(1, &[2, 3]);
-    let mut exchanges = 0;
-    while cluster.log(2) != cluster.log(1) {
-        cluster.append(1, 2);
-        exchanges += 1;
-    }
     // Node 2 answers up to where it knows its entries to be committed. Then it matches.
-    assert_eq!(exchanges, 2);
+    assert_eq!(cluster.catch_up(1, 2), 2);
 }

@@ -1,14 +1,14 @@
 //! Section 10.2.1: the leader's disk writes an entry while its messages carry it. What counts is
 //! what is on disks: the leader counts itself by its own.
 
-use kvstore::consensus::core::messages::Appended;
+use kvstore::consensus::core::{messages::Appended, replica::LogRecord};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, append, write};
 
 #[test]
 fn the_disk_of_a_leader_counts_like_that_of_a_follower() {
-    let mut cluster = Cluster::led();
-    let entry = cluster.put(1, "x");
+    let mut cluster = Cluster::led(3);
+    let entry = cluster.put(1, "x").node(1).log.last();
     cluster.append(1, 2);
     assert_eq!(cluster.commit(1), 2, "one disk of three has it");
     cluster.settle(1);
@@ -17,17 +17,16 @@ fn the_disk_of_a_leader_counts_like_that_of_a_follower() {
 
 #[test]
 fn two_followers_are_a_majority_without_the_leader() {
-    let mut cluster = Cluster::led();
-    let entry = cluster.put(1, "x");
-    cluster.append(1, 2);
-    cluster.append(1, 3);
+    let mut cluster = Cluster::led(3);
+    let entry = cluster.put(1, "x").node(1).log.last();
+    cluster.append(1, 2).append(1, 3);
     assert_eq!(cluster.commit(1), entry.index);
     assert!(cluster.node(1).durable_index < entry.index);
 }
 
 #[test]
 fn a_follower_answers_when_its_disk_has_what_the_request_names() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::led(3);
     cluster.put(1, "x");
     let request = cluster.send(1, 2);
     let outcome = cluster.node(2).handle_append(1, &request).unwrap();
@@ -44,8 +43,7 @@ fn a_follower_answers_when_its_disk_has_what_the_request_names() {
 #[test]
 fn an_entry_that_replaces_another_is_not_on_the_disk_because_that_one_was() {
     let mut cluster = Cluster::with_logs(&["1 3", "1 2 2", "1"]);
-    cluster.elect(1, &[2, 3]);
-    cluster.append(1, 2);
+    cluster.elect(1, &[2, 3]).append(1, 2);
     let request = cluster.send(1, 2);
     assert_eq!(request.previous.index, 0, "node 2 does not know yet that entry 1 is committed");
     let outcome = cluster.node(2).handle_append(1, &request).unwrap();
@@ -54,23 +52,38 @@ fn an_entry_that_replaces_another_is_not_on_the_disk_because_that_one_was() {
     assert_eq!(cluster.node(2).append_reply(&request, outcome), None);
 }
 
+/// Rule 2. A leader is building an entry when the APPEND of a later one replaces it: both get
+/// into the log in one step.
+#[test]
+fn an_entry_counts_when_it_is_on_disk_and_not_when_the_one_that_it_replaced_is() {
+    let (mut cluster, request) = (Cluster::led(3), append(3, (2, 2), &[3], 0));
+    cluster.forward(1, 1, write("a"));
+    let replica = cluster.node(1);
+    let outcome = replica.handle_append(2, &request).expect("it leads a later term");
+    for (position, record) in (1_000..).zip(replica.take_unwritten()) {
+        if let LogRecord::Entry(entry) = record {
+            replica.log.wrote(entry.index, position);
+        }
+    }
+    // An fsync that had begun after the first of the three records ends.
+    replica.saved(1_000);
+    assert_eq!(replica.append_reply(&request, outcome), None, "the new entry is not on the disk");
+}
+
 #[test]
 fn an_answer_that_waited_for_the_disk_is_void_when_the_term_is_over() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::led(3);
     cluster.put(1, "x");
     let request = cluster.send(1, 2);
     let outcome = cluster.node(2).handle_append(1, &request).unwrap();
-    cluster.append(1, 3);
-    cluster.restart(1);
-    cluster.elect(3, &[1]);
-    cluster.append(3, 2);
+    cluster.append(1, 3).restart(1).elect(3, &[1]).append(3, 2);
     let reply = cluster.node(2).append_reply(&request, outcome).unwrap();
     assert_eq!((reply.term, reply.outcome), (3, Appended::OldTerm));
 }
 
 #[test]
 fn a_leader_whose_disk_fails_steps_down_and_answers_nothing_until_it_has_healed() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::led(3);
     cluster.put(1, "x");
     cluster.node(1).set_disk_failure(Some("no space left".into()));
     assert!(!cluster.leads(1));
@@ -78,7 +91,7 @@ fn a_leader_whose_disk_fails_steps_down_and_answers_nothing_until_it_has_healed(
     let request = cluster.send(2, 1);
     assert!(cluster.node(1).handle_append(2, &request).is_err());
     cluster.node(2).broken(1);
-    cluster.machine(1).compact();
+    cluster.compact(1);
     cluster.node(1).set_disk_failure(None);
     cluster.replicate(2, &[1, 3]);
     assert_eq!(cluster.log(1), "1 2 3");

@@ -2,14 +2,7 @@
 //! first the terms of the last entries count, then their indexes. So a leader has every committed
 //! entry.
 
-use crate::cluster::Cluster;
-
-/// Whether a node with one log votes for a node with the other.
-fn votes(voter: &str, candidate: &str) -> bool {
-    let mut cluster = Cluster::with_logs(&[candidate, voter, "1"]);
-    cluster.time_out(1);
-    cluster.vote(1, 2).is_granted
-}
+use crate::cluster::{Cluster, write};
 
 #[test]
 fn the_log_that_is_more_up_to_date_wins() {
@@ -21,21 +14,21 @@ fn the_log_that_is_more_up_to_date_wins() {
         ("1 2", "1 1 1 1", false),
         ("1 2 2", "1 1 2", true),
     ] {
-        assert_eq!(votes(voter, candidate), is_granted, "{candidate} asks {voter}");
+        let mut cluster = Cluster::with_logs(&[candidate, voter, "1"]);
+        assert_eq!(cluster.time_out(1).vote(1, 2), is_granted, "{candidate} asks {voter}");
     }
 }
 
 #[test]
 fn one_vote_in_each_term_also_after_a_restart() {
     let mut cluster = Cluster::of(3);
-    cluster.time_out(1);
-    cluster.time_out(2);
+    cluster.time_out(1).time_out(2);
     cluster.vote(1, 3);
     cluster.vote(2, 3);
     // The trials are over, and both stand in term 2.
-    assert!(cluster.vote(1, 3).is_granted);
+    assert!(cluster.vote(1, 3));
     cluster.restart(3);
-    assert!(!cluster.vote(2, 3).is_granted);
+    assert!(!cluster.vote(2, 3));
     assert!(cluster.leads(1) && !cluster.leads(2));
 }
 
@@ -44,23 +37,18 @@ fn a_vote_counts_once_however_often_it_arrives() {
     let mut cluster = Cluster::of(5);
     cluster.time_out(1);
     let request = cluster.node(1).vote_request(2).unwrap();
-    let reply = cluster.ask_vote(1, 2, &request);
-    for _ in 0..3 {
-        cluster.node(1).take_vote(2, &request, &reply);
-    }
+    let reply = cluster.node(2).handle_vote(1, &request).unwrap();
+    (0..3).for_each(|_| cluster.node(1).take_vote(2, &request, &reply));
     assert_eq!(cluster.node(1).term, 1, "still the trial: two of five");
 }
 
 #[test]
 fn an_entry_that_is_being_built_counts_for_the_log_of_a_leader_that_is_asked() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1, &[2]);
-    cluster.replicate(1, &[2, 3]);
+    let mut cluster = Cluster::led(3);
     // Node 3 wins the trial while the leader is away.
     cluster.time_out(3);
     cluster.vote(3, 2);
-    cluster.propose(1, "x");
-    let reply = cluster.vote(3, 1);
-    assert!(!reply.is_granted, "its log is longer now");
+    cluster.forward(1, 1, write("x"));
+    assert!(!cluster.vote(3, 1), "its log is longer now");
     assert_eq!(cluster.log(1), "1 2 2");
 }

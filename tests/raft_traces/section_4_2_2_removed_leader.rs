@@ -6,11 +6,8 @@ use kvstore::consensus::core::membership_change::MemberChange;
 use crate::cluster::Cluster;
 
 fn removing_itself() -> Cluster {
-    let mut cluster = Cluster::of(2);
-    cluster.elect(1, &[2]);
-    cluster.replicate(1, &[2]);
-    cluster.change(1, MemberChange::Remove(1)).unwrap();
-    cluster.settle(1);
+    let mut cluster = Cluster::led(2);
+    cluster.change(1, MemberChange::Remove(1)).settle(1);
     cluster
 }
 
@@ -38,8 +35,7 @@ fn it_stands_again_while_its_removal_is_not_committed() {
     // Node 1 needs only the vote of node 2. Its own does not count.
     cluster.time_out(1);
     assert!(!cluster.leads(1));
-    cluster.elect(1, &[2]);
-    cluster.replicate(1, &[2]);
+    cluster.elect(1, &[2]).replicate(1, &[2]);
     assert!(!cluster.leads(1));
     cluster.time_out(2);
     assert!(cluster.leads(2));

@@ -1,26 +1,32 @@
 //! Sections 6.2 and 6.4: clients may ask any node. A follower hands their writes to the leader, and
 //! asks it up to which entry a read must see.
 
-use kvstore::command::operation::{Answer, Operation};
-use kvstore::consensus::core::log::EntryId;
-use kvstore::consensus::core::proposal::{Proposal, Request};
-use kvstore::consensus::core::view::Fate;
+use kvstore::command::operation::Answer;
+use kvstore::consensus::core::{leader::ReadRound, log::EntryId, view::Fate};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, write};
 
-/// A write of one key, as a follower sends it.
-fn write(key: &str) -> Vec<u8> {
-    let mut proposal = Proposal::default();
-    let operations = vec![Operation::put(key.as_bytes(), b"value")];
-    proposal.push(&Request { operations, wants_answers: true, ..Request::default() });
-    proposal.bytes().to_vec()
+impl Cluster {
+    /// A follower asks node 1 for a read: the round to be confirmed, and the index to be applied.
+    fn read(&mut self, from: u64) -> (ReadRound, u64) {
+        let reply = self.forward(from, 1, None);
+        let (number, index) = reply.read.expect("the leader may answer");
+        (ReadRound { term: reply.term, number }, index)
+    }
+
+    /// An exchange from node 1 to node 2 that does not wait for a heartbeat's pause.
+    fn append_at_once(&mut self) -> &mut Self {
+        let request = self.node(1).append_request(2).expect("the follower waits for it");
+        self.deliver(1, 2, &request);
+        self
+    }
 }
 
 #[test]
 fn a_forwarded_write_has_happened_when_the_follower_has_applied_its_entry() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::led(3);
     // Node 2 forwards: the leader appends, and answers at once.
-    let reply = cluster.forward(2, 1, false, &write("x"));
+    let reply = cluster.forward(2, 1, write("x"));
     let answers = vec![Answer::List(vec![Answer::Done])];
     assert_eq!((reply.entries, reply.answers), (Some((3, 3)), answers));
     let entry = EntryId { index: 3, term: reply.term };
@@ -29,19 +35,17 @@ fn a_forwarded_write_has_happened_when_the_follower_has_applied_its_entry() {
     assert_eq!(cluster.commit(1), 2, "the leader's own disk is not done");
     cluster.settle(1);
     // It is committed now. The next APPEND says so, and leaves at once.
-    cluster.append_at_once(1, 2);
+    cluster.append_at_once();
     assert_eq!(cluster.node(2).fate(entry), Fate::Happened);
     assert!(cluster.machine(2).store.get(b"x").is_some());
 }
 
 #[test]
 fn a_forwarded_write_that_a_new_leader_lacks_never_happens() {
-    let mut cluster = Cluster::led();
-    let reply = cluster.forward(2, 1, false, &write("x"));
-    let entry = EntryId { index: 3, term: reply.term };
+    let mut cluster = Cluster::led(3);
+    let entry = EntryId { index: 3, term: cluster.forward(2, 1, write("x")).term };
     // Nobody gets it from node 1, and the others elect node 3.
-    cluster.elect(3, &[2]);
-    cluster.append(3, 2);
+    cluster.elect(3, &[2]).append(3, 2);
     assert_eq!(cluster.node(2).fate(entry), Fate::Open, "another entry is there, not committed");
     cluster.replicate(3, &[2]);
     assert_eq!(cluster.node(2).fate(entry), Fate::NeverHappened);
@@ -49,14 +53,11 @@ fn a_forwarded_write_that_a_new_leader_lacks_never_happens() {
 
 #[test]
 fn a_read_at_a_follower_waits_for_the_round_and_for_the_entry_that_the_leader_names() {
-    let mut cluster = Cluster::led();
-    cluster.put(1, "x");
-    cluster.settle(1);
-    cluster.append(1, 3);
+    let mut cluster = Cluster::led(3);
+    cluster.put(1, "x").settle(1).append(1, 3);
     assert_eq!((cluster.commit(1), cluster.commit(2)), (3, 2), "node 2 has not heard of it");
     // Node 2 is asked for x, and asks the leader.
-    let reply = cluster.forward(2, 1, true, &[]);
-    let (round, index) = (cluster.round(&reply), reply.read.unwrap().1);
+    let (round, index) = cluster.read(2);
     assert_eq!(index, 3, "what the leader has committed");
     // The entry is there before the round is confirmed: that is not enough.
     let request = cluster.send(1, 2);
@@ -64,21 +65,17 @@ fn a_read_at_a_follower_waits_for_the_round_and_for_the_entry_that_the_leader_na
     assert!(cluster.machine(2).store.get(b"x").is_some());
     assert_eq!(cluster.node(2).fate_of_round(round), Fate::Open, "node 1 may be deposed already");
     // With node 2's own answer a majority has confirmed it. The next APPEND says so at once.
-    cluster.answer(1, 2, &request, &answer);
-    cluster.append_at_once(1, 2);
+    cluster.node(1).take_append(2, &request, &answer);
+    cluster.append_at_once();
     assert_eq!(cluster.node(2).fate_of_round(round), Fate::Happened);
 }
 
 #[test]
 fn a_deposed_leader_names_an_old_entry_and_its_round_is_never_confirmed() {
-    let mut cluster = Cluster::led();
+    let mut cluster = Cluster::led(3);
     // Nodes 2 and 3 go on without node 1, which does not know yet.
-    cluster.elect(2, &[3]);
-    cluster.replicate(2, &[3]);
-    cluster.put(2, "x");
-    cluster.replicate(2, &[3]);
-    let reply = cluster.forward(3, 1, true, &[]);
-    let (round, index) = (cluster.round(&reply), reply.read.unwrap().1);
+    cluster.elect(2, &[3]).replicate(2, &[3]).put(2, "x").replicate(2, &[3]);
+    let (round, index) = cluster.read(3);
     assert_eq!((index, cluster.commit(2)), (2, 4), "it would show what was there before");
     // The rounds of another term do not count, however many there were.
     (0..3).for_each(|_| assert!(cluster.node(2).read_round().is_some()));
@@ -88,7 +85,7 @@ fn a_deposed_leader_names_an_old_entry_and_its_round_is_never_confirmed() {
 
 #[test]
 fn a_node_that_does_not_lead_appends_nothing_and_says_so() {
-    let mut cluster = Cluster::led();
-    let reply = cluster.forward(2, 3, true, &write("x"));
-    assert_eq!((reply.entries, reply.read), (None, None), "node 2 may ask another");
+    let mut cluster = Cluster::led(3);
+    assert_eq!(cluster.forward(2, 3, write("x")).entries, None, "node 2 may ask another");
+    assert_eq!(cluster.forward(2, 3, None).read, None);
 }
