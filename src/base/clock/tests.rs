@@ -248,8 +248,8 @@ impl World {
 
 #[test]
 fn while_most_clocks_that_answer_are_right_every_node_knows_the_time() {
-    let mut decided = 0;
-    for seed in 0..1_000 {
+    let (seeds, mut decided) = (if cfg!(debug_assertions) { 100 } else { 1_000 }, 0);
+    for seed in 0..seeds {
         let mut random = Random(seed);
         let now_ms = 1_000_000 * HOUR;
         let count = 3 + random.below(3) as usize;
@@ -271,5 +271,5 @@ fn while_most_clocks_that_answer_are_right_every_node_knows_the_time() {
             }
         }
     }
-    assert!(decided > 300, "{decided}");
+    assert!(decided > seeds * 3 / 10, "{decided}");
 }

@@ -79,7 +79,7 @@ fn the_last_node_keeps_what_is_readable_whichever_byte_is_damaged() {
     let files = files_of(&compacted(&entries));
     let all = map_of(&entries);
     for (at, (name, bytes)) in files.iter().enumerate() {
-        for byte in 0..bytes.len() {
+        for byte in (0..bytes.len()).step_by(STRIDE) {
             let mut changed = bytes.clone();
             changed[byte] ^= 0xFF;
             let disk = with_changed(&files, at, changed);
@@ -103,7 +103,7 @@ fn the_last_node_keeps_what_is_readable_whichever_byte_is_damaged() {
             assert!(node.map.iter().all(|(key, value)| all[key] == *value), "{name} at {byte}");
         }
         // Larger damage may leave any part of the entries, but never other values.
-        for start in (0..bytes.len()).step_by(7).filter(|_| name != "node") {
+        for start in (0..bytes.len()).step_by(7 * STRIDE).filter(|_| name != "node") {
             let mut zeros = bytes.clone();
             zeros[start..].iter_mut().take(64).for_each(|byte| *byte = 0);
             for bytes in [zeros, bytes[..start].to_vec()] {

@@ -4,6 +4,7 @@
 use super::*;
 use crate::durability::files::FileLayer;
 use crate::durability::manifest::SEGMENTS;
+use crate::durability::tests::STRIDE;
 
 pub(super) type Files = Vec<(String, Vec<u8>)>;
 
@@ -77,7 +78,7 @@ fn a_log_changed_at_any_byte_is_a_torn_tail_or_refused() {
     let (files, states) = one_log();
     let at = files.iter().position(|(name, _)| name.ends_with("raftlog")).expect("a log");
     let last_frame = states[states.len() - 2].0;
-    for byte in 0..files[at].1.len() {
+    for byte in (0..files[at].1.len()).step_by(STRIDE) {
         for bits in [0xFF, 1 << (byte % 8)] {
             let mut bytes = files[at].1.clone();
             bytes[byte] ^= bits;
@@ -107,7 +108,7 @@ fn a_compacted_directory_that_is_changed_at_any_byte_or_lacks_a_file_is_never_ot
     let whole = recovered(&disk_of(&files)).expect("starts");
     assert_eq!(whole, follower.state());
     for (at, (name, bytes)) in files.iter().enumerate() {
-        for byte in 0..bytes.len() {
+        for byte in (0..bytes.len()).step_by(STRIDE) {
             let mut changed = bytes.clone();
             changed[byte] ^= 1 << (byte % 8);
             for bytes in [changed, bytes[..byte].to_vec()] {

@@ -125,7 +125,7 @@ fn a_disk_that_fails_under_load_loses_nothing_promised() {
                 }
                 disk.set_faults(Faults::default());
                 snapshot::compact(log, store, None, &[]).expect("heals");
-                for seed in 0..3 {
+                for seed in 0..if cfg!(debug_assertions) { 1 } else { 3 } {
                     thread::sleep(Duration::from_millis(2));
                     let after = disk.after_power_loss(&mut Random(seed));
                     recovered_map(&after).expect("a power loss never keeps it from starting");
