@@ -40,7 +40,7 @@ pub enum Syntax {
     LocalFunction,
     /// Assigns to variables and to elements (`None`). The table and the key of each element are the
     /// first children.
-    Assign(Vec<Option<usize>>),
+    Assign(Box<[Option<usize>]>),
     /// Conditions, each with its block, and perhaps one more block.
     If,
     /// A condition and a block.

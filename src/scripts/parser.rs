@@ -10,7 +10,8 @@ use super::touched::is_command;
 use super::values::Value;
 use crate::error::{Error, Result};
 
-/// Deepest nesting of a script. The parser recurses, and connections have small stacks.
+/// Deepest nesting of a script. The parser recurses, and connections have small stacks. Without
+/// optimization, a level takes about 5 KiB: so the functions that recurse stay short.
 const DEPTH_MAX: usize = 24;
 
 const KEYWORDS: &str = "and break do else elseif end false for function if in local nil not or \
@@ -194,7 +195,7 @@ impl<'t> Parser<'t> {
             children.append(&mut target.1);
         }
         children.extend(self.expect("=")?.expressions()?);
-        Ok(Tree(Assign(targets), children))
+        Ok(Tree(Assign(targets.into()), children))
     }
 
     // ---- Expressions ----
@@ -211,15 +212,19 @@ impl<'t> Parser<'t> {
             None => self.operand()?,
         };
         while let Some(row) = OPERATORS.iter().find(|row| row.1 > strength && self.skip(row.0)) {
-            let mut operands = vec![left, self.expression(row.2)?];
-            // Texts are joined at once, after all of them were evaluated.
-            while row.0 == ".." && self.skip("..") {
-                operands.push(self.expression(row.2)?);
-            }
-            left = Tree(Apply(row.0), operands);
+            left = self.operation(left, row.0, row.2)?;
         }
         self.depth -= 1;
         Ok(left)
+    }
+
+    /// What follows an operator. Texts are joined at once, after all of them were evaluated.
+    fn operation(&mut self, left: Tree, operator: &'static str, strength: u8) -> Result<Tree> {
+        let mut operands = vec![left];
+        while operands.len() == 1 || operator == ".." && self.skip("..") {
+            operands.push(self.expression(strength)?);
+        }
+        Ok(Tree(Apply(operator), operands))
     }
 
     /// A value with what stands behind it: elements and calls.
@@ -227,16 +232,18 @@ impl<'t> Parser<'t> {
         let mut tree = self.value()?;
         while let Some(symbol) = self.skip_any(&[".", "[", "(", ":"]) {
             tree = match symbol {
-                "(" => self.arguments(Call(false), tree)?,
-                ":" => {
-                    // Only texts have methods: `text:sub(1, 2)` is `string.sub(text, 1, 2)`.
-                    let method = known(&format!("string.{}", self.name()?))?;
-                    self.expect("(")?.arguments(Method(method), tree)?
-                }
-                _ => Tree(Apply("[]"), vec![tree, self.key(symbol == ".")?]),
-            };
+                "(" => self.arguments(Call(false), tree),
+                ":" => self.method().and_then(|method| self.arguments(method, tree)),
+                _ => self.key(symbol == ".").map(|key| Tree(Apply("[]"), vec![tree, key])),
+            }?;
         }
         Ok(tree)
+    }
+
+    /// Only texts have methods: `text:sub(1, 2)` is `string.sub(text, 1, 2)`.
+    fn method(&mut self) -> Result<Syntax> {
+        let method = known(&format!("string.{}", self.name()?))?;
+        self.closed(Method(method), "(")
     }
 
     /// The rest of a call. A command that scripts do not have is refused here, if it is a constant.
