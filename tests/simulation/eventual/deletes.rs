@@ -89,7 +89,7 @@ pub fn tombstones_wait_only_for_an_absent_member(cluster: &mut Cluster) {
         (0..).zip(KEYS).for_each(|(index, key)| _ = cluster.delete(index % 3, key));
         assert!(cluster.run_until(5_950, 50, Cluster::is_empty).is_empty());
     }
-    cluster.put(2, "a").run(1_000, 50).cut(0, &[2]).delete(1, "a").run(1_000_000, 500);
+    cluster.put(2, "a").run(1_000, 50).cut(0, &[2]).delete(1, "a").run(1_000_000, 100);
     assert!(cluster.nodes.iter().all(|node| node.store.size().tombstones == 1));
     assert!(cluster.heal_network().run_until(30_000, 100, Cluster::is_empty).is_empty());
 }
