@@ -170,6 +170,7 @@ mod tests {
     use crate::peers::status::PeerState;
     use crate::replication::host::tests::TestHost;
     use crate::replication::{EventualConversation, ReplicationManager, Storage};
+    use crate::store::digest::{BUCKETS, SHARDS};
 
     /// A node on disk, whose disk is full.
     fn node() -> Arc<ReplicationManager> {
@@ -254,5 +255,46 @@ mod tests {
             assert_eq!(step, Some(Step::Wait { until_ms: now_ms + 5_000 }));
             assert!(conversation.may_sleep(), "it would try all the time");
         }
+    }
+
+    /// When the first three comparisons begin, with a peer whose first shard has this digest.
+    /// `meanwhile` is called before each step of the link.
+    fn comparisons(digest: u8, meanwhile: impl Fn(&ReplicationManager, u64)) -> Vec<u64> {
+        let manager = node();
+        greet(manager.clone(), &from(3, 3), None, &mut None).expect("a member");
+        let link = Arc::clone(&manager.links()[&1]);
+        let mut conversation = EventualConversation::new(manager.clone(), link);
+        let (mut now_ms, mut began) = (0, Vec::new());
+        while began.len() < 3 {
+            meanwhile(&manager, now_ms);
+            match conversation.next(now_ms).expect("a step") {
+                Some(Step::Wait { until_ms }) => now_ms = until_ms,
+                Some(Step::Send(requests)) => {
+                    let reply = match requests[0] {
+                        PeerRequest::ShardDigests => {
+                            began.push(now_ms);
+                            PeerReply::Bytes([&[digest][..], &[0; 8 * SHARDS - 1]].concat())
+                        }
+                        PeerRequest::BucketDigests(_) => PeerReply::Bytes(vec![0; 8 * BUCKETS]),
+                        _ => PeerReply::Numbers(vec![0; 4], Vec::new()),
+                    };
+                    conversation.take(now_ms, &requests, vec![reply]).expect("a reply");
+                }
+                _ => conversation.introduced(now_ms, &from(3, 3)),
+            }
+        }
+        began
+    }
+
+    #[test]
+    fn a_link_rests_for_a_minute_only_if_nobody_waits_for_its_comparison() {
+        let quiet = comparisons(0, |manager, _| lock(&manager.members).lacks_data = false);
+        assert_eq!(quiet, [0, 1_000, 61_000]);
+        let lacking = comparisons(7, |manager, _| lock(&manager.members).lacks_data = true);
+        assert_eq!(lacking, [0, 1_000, 6_000], "the peer may have more");
+        let with_new_members = comparisons(0, |manager, now_ms| {
+            lock(&manager.stability).since_ms = now_ms.min(1_000);
+        });
+        assert_eq!(with_new_members, [0, 1_000, 6_000], "the second began too early");
     }
 }
