@@ -3,9 +3,9 @@
 
 mod common;
 
-use common::cluster::{get, three};
+use common::cluster::{Node, get, in_memory};
 use common::measure::one_of_three;
-use common::{SOON, Server, poll};
+use common::{SOON, poll};
 use redis::cluster::ClusterClient;
 use redis::{Commands, ConnectionLike};
 use std::hash::{BuildHasher, RandomState};
@@ -15,13 +15,10 @@ use std::time::Duration;
 /// The experiment of the page on balancing: 50 clients read a counter, one of 100, and write it
 /// back with one more, each up to 100 times a second. A client that has several connections picks
 /// one by chance each time. The share of the increments that are lost.
-fn lost_updates<C: ConnectionLike>(
-    nodes: &[Server; 3],
-    connect: impl Fn() -> Vec<C> + Sync,
-) -> f64 {
+fn lost_updates<C: ConnectionLike>(nodes: &[Node; 3], connect: impl Fn() -> Vec<C> + Sync) -> f64 {
     const CLIENTS: usize = 50;
     const ROUNDS: usize = 100;
-    let sum = |server: &Server| -> usize {
+    let sum = |server: &Node| -> usize {
         let values = (0..100).filter_map(|key| get(server, &format!("counter{key}")));
         values.map(|value| value.parse::<usize>().expect("a number")).sum()
     };
@@ -52,7 +49,7 @@ fn lost_updates<C: ConnectionLike>(
 #[test]
 #[ignore = "measures, and needs the machine for itself"]
 fn clients_that_go_by_slots_lose_fewer_updates() {
-    let nodes = three(&["--redis-cluster"]);
+    let nodes = in_memory(&["--redis-cluster"]);
     let any_node = || {
         let urls = nodes.iter().map(|node| format!("redis://{}", node.address()));
         let clients = urls.map(|url| redis::Client::open(url).expect("a client"));

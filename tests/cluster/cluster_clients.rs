@@ -1,47 +1,38 @@
 //! Clients that know Redis Cluster balance by themselves: each writes to three nodes without a
 //! pause, while a fourth node joins and one is killed. `.ci/run` installs the libraries.
 
-use crate::common;
-
-use common::clients::{have_client, limited, node, python, script};
-use common::cluster::{ask, start, state, three, wait_for};
-use common::disk::with_little_disk;
-use common::raft::RaftCluster;
-use common::{SOON, Server, clients_folder, have, http, poll, run};
-use kvstore::client::Response;
-use redis::cluster::{ClusterClient, ClusterConnection};
-use redis::{Commands, ProtocolVersion};
-use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
-use std::time::Duration;
 
+use super::*;
+use common::clients::{have_client, limited, node, python, script};
+use common::disk::with_little_disk;
+use redis::cluster::ClusterClient;
+use redis::{Commands, ProtocolVersion};
+
+const SLOTS: &[&str] = &["--redis-cluster"];
 /// Longest wait of a write while a node is killed.
-const STALL_MAX: Duration = Duration::from_secs(7);
+const STALL_MAX_MS: u64 = 7_000;
 
-/// How many commands a node has executed.
-fn commands(server: &Server) -> u64 {
-    let metrics = http::get(server, "/metrics").text();
-    let mut lines = metrics.lines();
-    let count = lines.find_map(|line| line.strip_prefix("kvstore_commands_processed_total "));
-    count.and_then(|count| count.parse().ok()).expect("a count")
+/// How many commands each of these nodes executes while `act` runs, and until there are `count`.
+fn commands_during(nodes: &[&Server], count: u64, act: impl FnOnce()) -> Vec<u64> {
+    let executed = |node: &&Server| metric(node, "commands_processed_total") as u64;
+    let before = Vec::from_iter(nodes.iter().map(executed));
+    act();
+    poll("the nodes execute commands", || {
+        let more = nodes.iter().map(executed).zip(&before).map(|(now, before)| now - before);
+        Some(Vec::from_iter(more)).filter(|more| more.iter().sum::<u64>() >= count)
+    })
 }
 
-/// Waits until these nodes have executed so many commands more, together; how many each.
-fn more_commands(servers: &[&Server], count: u64) -> Vec<u64> {
-    let before: Vec<u64> = servers.iter().map(|server| commands(server)).collect();
-    poll("the nodes execute commands", || {
-        let now = servers.iter().zip(&before).map(|(server, before)| commands(server) - before);
-        let more: Vec<u64> = now.collect();
-        (more.iter().sum::<u64>() >= count).then_some(more)
-    })
+fn wait_for_commands(nodes: &[&Server], count: u64) -> Vec<u64> {
+    commands_during(nodes, count, || ())
 }
 
 /// Each node gets at least a quarter of the keys.
 #[track_caller]
-fn expect_even(shares: &[u64]) {
-    let all: u64 = shares.iter().sum();
-    assert!(shares.iter().all(|share| 4 * share >= all), "{shares:?}");
+fn assert_even(shares: &[u64]) {
+    assert!(shares.iter().all(|share| 4 * share >= shares.iter().sum()), "{shares:?}");
 }
 
 /// A program that writes one key after the other until its input ends.
@@ -52,112 +43,112 @@ impl Writer {
         let mut command = limited(program);
         command.arg(script(file)).args([library, &port.to_string()]).args(how);
         // Node.js looks for its packages from here.
-        command.current_dir(clients_folder());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        Writer(command.spawn().expect("it runs"))
+        command.current_dir(common::clients_folder());
+        Writer(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs"))
     }
 
-    /// The longest time that a write took, how many attempts failed, and the number of writes.
-    fn end(mut self) -> (Duration, u64, u64) {
-        drop(self.0.stdin.take());
-        let mut text = String::new();
-        self.0.stdout.take().expect("piped").read_to_string(&mut text).expect("text");
-        assert!(self.0.wait().expect("it ends").success());
-        let mut numbers = text.split_whitespace().map(|word| word.parse().expect("a number"));
-        let mut number = || numbers.next().expect("three numbers");
-        (Duration::from_millis(number()), number(), number())
+    /// The longest write in milliseconds, how many writes failed, and how many there were.
+    fn end(self) -> [u64; 3] {
+        let output = self.0.wait_with_output().expect("it ends");
+        assert!(output.status.success());
+        let text = String::from_utf8(output.stdout).expect("text");
+        let numbers = text.split_whitespace().map(|word| word.parse().expect("a number"));
+        Vec::from_iter(numbers).try_into().expect("three numbers")
+    }
+
+    #[track_caller]
+    fn end_without_stall(self) {
+        let [longest_ms, failures, _] = self.end();
+        assert!(longest_ms <= STALL_MAX_MS, "a write took {longest_ms} ms, {failures} failed");
     }
 }
 
-/// A disk that is full again and again leaves writes behind whose outcome the client cannot know.
-/// The library must not write them a second time.
-fn write_once(program: PathBuf, file: &str, library: &str) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = with_little_disk(folder.path(), &[], &["--redis-cluster"]);
-    let writer = Writer::start(program, file, library, server.port, &["3", "once"]);
-    more_commands(&[&server], 500);
-    let (_, failures, calls) = writer.end();
-    let counted = poll("it heals", || match ask(&server, &["GET", &"x".repeat(1_000)]) {
-        Response::Bulk(count) => String::from_utf8(count).ok()?.parse::<u64>().ok(),
-        _ => None,
-    });
-    eprintln!("{library}: {calls} calls, {failures} failed, {counted} writes");
-    assert!(failures > 0 && (calls - failures..=calls).contains(&counted));
-}
-
-/// Drives a library in both ways to agree and with both versions of RESP.
+/// Drives a library with both kinds of cluster and both versions of RESP.
 fn drive(program: PathBuf, file: &str, library: &str) {
-    write_once(program.clone(), file, library);
+    let start = |port, how: &[&str]| Writer::start(program.clone(), file, library, port, how);
+    // A disk that is full again and again leaves writes behind whose outcome the client cannot
+    // know. The library must not write them a second time.
+    let folder = tempfile::tempdir().expect("a folder");
+    let full = with_little_disk(folder.path(), &[], SLOTS);
+    let writer = start(full.port, &["3", "once"]);
+    wait_for_commands(&[&full], 500);
+    let [_, failures, calls] = writer.end();
+    let read = format!("GET {}", "x".repeat(1_000));
+    let counted = poll("it heals", || reply(&full, &read).parse().ok());
+    assert!(failures > 0 && (calls - failures..=calls).contains(&counted), "{calls} {counted}");
+
     for version in ["2", "3"] {
-        let writer = |port| Writer::start(program.clone(), file, library, port, &[version]);
-        for (way, (longest, failures, _)) in
-            [("eventual", eventual(writer)), ("raft", raft(writer))]
-        {
-            eprintln!("{library}, RESP{version}, {way}: {longest:?}, {failures} failed");
-            assert!(longest <= STALL_MAX, "{library}, RESP{version}, {way}: {longest:?}");
-        }
+        let [first, mut second, third] = in_memory(SLOTS);
+        let writer = start(second.port, &[version]);
+        wait_for_commands(&[&first, &second, &third], 100);
+        assert_even(&wait_for_commands(&[&first, &second, &third], 900));
+        let fourth = Node::memory().with(SLOTS).peer(first.port).start();
+        wait_until_linked([&first, &third, &fourth]);
+        second.kill();
+        // The client asks who is there, now or at its interval, and finds the new node, too.
+        wait_for_commands(&[&fourth], 100);
+        writer.end_without_stall();
+
+        let mut cluster = RaftCluster::start(3, SLOTS);
+        let (leader, writer) =
+            (cluster.leader(), start(cluster[cluster.follower()].port, &[version]));
+        wait_for_commands(&[&cluster[leader]], 300);
+        cluster[leader].kill();
+        wait_for_commands(&[&cluster[cluster.leader()]], 100);
+        writer.end_without_stall();
     }
 }
 
-fn eventual(writer: impl Fn(u16) -> Writer) -> (Duration, u64, u64) {
-    let [first, mut second, third] = three(&["--redis-cluster"]);
-    let writer = writer(second.port);
-    more_commands(&[&first, &second, &third], 100);
-    expect_even(&more_commands(&[&first, &second, &third], 900));
-    let fourth = start(&["--redis-cluster"], &[&first]);
-    [&first, &third].iter().for_each(|server| wait_for(server, fourth.port, "live"));
-    second.kill();
-    // The client looks who is there, now or at its interval, and finds the new node, too.
-    more_commands(&[&fourth], 100);
-    writer.end()
+programs! {
+    redis_py if have_client("python/bin/python") => drive(python(), "cluster.py", "redis-py");
+    valkey_glide if have_client("python/bin/python") =>
+        drive(python(), "cluster.py", "valkey-glide");
+    ioredis if have_client("node_modules/ioredis") => drive(node(), "cluster.mjs", "ioredis");
+    node_redis if have_client("node_modules/redis") => drive(node(), "cluster.mjs", "node-redis");
 }
 
-fn raft(writer: impl Fn(u16) -> Writer) -> (Duration, u64, u64) {
-    let mut cluster = RaftCluster::start(3, &["--redis-cluster"]);
-    let leader = cluster.leader();
-    let writer = writer(cluster.nodes[(leader + 1) % 3].port);
-    more_commands(&[cluster.nodes[leader].server()], 300);
-    cluster.nodes[leader].kill();
-    more_commands(&[cluster.nodes[cluster.leader()].server()], 100);
-    writer.end()
-}
-
-/// A connection of the `redis` crate that goes by slots.
-fn by_slot(port: u16, version: ProtocolVersion) -> ClusterConnection {
-    let builder = ClusterClient::builder([format!("redis://localhost:{port}")]);
-    // By default it waits for a second only, which may be too short beside other tests.
-    let client = builder.use_protocol(version).connection_timeout(SOON).build();
-    client.and_then(|client| client.get_connection()).expect("connects")
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn redis_py_leaves_a_node_whose_disk_is_full() {
+    if !have_client("python/bin/python") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let full = with_little_disk(folder.path(), &[], SLOTS);
+    let others = [(); 2].map(|()| Node::memory().with(SLOTS).peer(full.port).start());
+    others.iter().for_each(|other| wait_for(&full, other.port, "live"));
+    let writer = Writer::start(python(), "cluster.py", "redis-py", others[0].port, &["3"]);
+    full.wait_for_log("read-only");
+    wait_for_commands(&[&others[0], &others[1]], 900);
+    writer.end_without_stall();
 }
 
 /// Its client without `async` asks a dead address again and again. So after a node's death a new
 /// client is made, of another node.
 #[test]
-#[ignore = "drives a program that a base system lacks"]
-fn the_redis_crate() {
+#[ignore = "starts four clusters"]
+fn the_redis_crate_in_ci() {
     for version in [ProtocolVersion::RESP2, ProtocolVersion::RESP3] {
-        let connection = |port| by_slot(port, version);
-        let write = |mut connection: ClusterConnection| {
+        let write = |node: &Node| {
+            let builder = ClusterClient::builder([format!("redis://{}", node.address())]);
+            // By default it waits for a second only, which may be too short beside other tests.
+            let client = builder.use_protocol(version).connection_timeout(SOON).build();
+            let mut connection = client.and_then(|it| it.get_connection()).expect("it connects");
             for number in 0..900 {
                 let _: () = connection.set(format!("key{number}"), "value").expect("stored");
             }
         };
-        let [first, mut second, third] = three(&["--redis-cluster"]);
-        let nodes = [&first, &second, &third];
-        let before = nodes.map(commands);
-        write(connection(second.port));
-        expect_even(&std::array::from_fn::<_, 3, _>(|index| {
-            commands(nodes[index]) - before[index]
-        }));
+        let [first, mut second, third] = in_memory(SLOTS);
+        assert_even(&commands_during(&[&first, &second, &third], 900, || write(&second)));
         second.kill();
-        poll("the death is noticed", || (state(&first, second.port) != "live").then_some(()));
-        write(connection(first.port));
+        wait_until_lost(&first, second.port);
+        write(&first);
 
-        let mut cluster = RaftCluster::start(3, &["--redis-cluster"]);
+        let mut cluster = RaftCluster::start(3, SLOTS);
         let leader = cluster.leader();
-        write(connection(cluster.nodes[(leader + 1) % 3].port));
-        cluster.nodes[leader].kill();
-        write(connection(cluster.nodes[cluster.leader()].port));
+        write(&cluster[cluster.follower()]);
+        cluster[leader].kill();
+        write(&cluster[cluster.leader()]);
     }
 }
 
@@ -167,88 +158,18 @@ fn the_tools_of_redis() {
     if !have("redis-cli", "redis-tools") {
         return;
     }
-    let set = |port: u16, version: &str| {
-        let mut cli = limited("redis-cli");
-        cli.args(["-c", version, "-p", &port.to_string(), "set", "name", "Dylan"]);
-        assert_eq!(run(&mut cli, "").stdout, "OK\n");
-    };
-    let nodes = three(&["--redis-cluster"]);
-    let cluster = RaftCluster::start(3, &["--redis-cluster"]);
-    for version in ["-2", "-3"] {
-        nodes.iter().for_each(|node| set(node.port, version));
-        cluster.nodes.iter().for_each(|node| set(node.port, version));
+    let (nodes, cluster) = (in_memory::<3>(SLOTS), RaftCluster::start(3, SLOTS));
+    for port in nodes.iter().chain(&cluster.nodes).map(|node| node.port.to_string()) {
+        for version in ["-2", "-3"] {
+            let words = ["-c", version, "-p", &port, "set", "name", "Dylan"];
+            assert_eq!(run(limited("redis-cli").args(words), "").stdout, "OK\n");
+        }
     }
-    let nodes = nodes.each_ref();
-    let before = nodes.map(commands);
-    let mut benchmark = limited("redis-benchmark");
-    benchmark.args(["--cluster", "-p", &nodes[0].port.to_string(), "-t", "set", "-n", "9000"]);
-    let output = run(&mut benchmark, "");
-    assert_eq!(output.code, Some(0), "{output:?}");
-    let shares = std::array::from_fn::<_, 3, _>(|index| commands(nodes[index]) - before[index]);
-    assert!(shares.iter().sum::<u64>() >= 9000, "{shares:?}");
+    let shares = commands_during(&nodes.each_ref().map(Node::server), 9_000, || {
+        let words = ["--cluster", "-p", &nodes[0].port.to_string(), "-t", "set", "-n", "9000"];
+        let output = run(limited("redis-benchmark").args(words), "");
+        assert_eq!(output.code, Some(0), "{output:?}");
+    });
     // Each node has as many connections, and serves them as quickly as the machine lets it.
     assert!(shares.iter().all(|share| *share >= 900), "{shares:?}");
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn redis_py() {
-    if have_client("python/bin/python") {
-        drive(python(), "cluster.py", "redis-py");
-    }
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn redis_py_leaves_a_node_whose_disk_is_full() {
-    if !have_client("python/bin/python") {
-        return;
-    }
-    let (folder, options) = (tempfile::tempdir().expect("a folder"), ["--redis-cluster"]);
-    let full = with_little_disk(folder.path(), &[], &options);
-    let others = [start(&options, &[&full]), start(&options, &[&full])];
-    others.iter().for_each(|other| wait_for(&full, other.port, "live"));
-    let writer = Writer::start(python(), "cluster.py", "redis-py", others[0].port, &["3"]);
-    full.wait_for_log("read-only");
-    more_commands(&[&others[0], &others[1]], 900);
-    let (longest, failures, _) = writer.end();
-    assert!(longest <= STALL_MAX, "{longest:?}, {failures} failed");
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn valkey_glide() {
-    if have_client("python/bin/python") {
-        drive(python(), "cluster.py", "valkey-glide");
-    }
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn ioredis() {
-    if have_client("node_modules/ioredis") {
-        drive(node(), "cluster.mjs", "ioredis");
-    }
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn node_redis() {
-    if have_client("node_modules/redis") {
-        drive(node(), "cluster.mjs", "node-redis");
-    }
-}
-
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn a_removed_leader_keeps_no_slots() {
-    let mut cluster = RaftCluster::start(3, &["--redis-cluster"]);
-    let leader = cluster.leader();
-    let address = cluster.nodes[leader].address();
-    let removed = ask(cluster.nodes[leader].server(), &["PEER", "FORGET", &address]);
-    assert_eq!(removed, Response::Simple("OK".into()));
-    // Alone, the last node elects nobody: it knows no later leader than the removed one.
-    cluster.nodes[(leader + 1) % 3].kill();
-    let shards = ask(cluster.nodes[(leader + 2) % 3].server(), &["CLUSTER", "SHARDS"]);
-    assert!(matches!(&shards, Response::Array(shards) if shards.len() == 1), "{shards:?}");
 }

@@ -1,19 +1,13 @@
 //! The recipes of the pages on security and operations, carried out as they stand there: tunnels,
 //! containers, a service, alerts. Machines are network namespaces, with hosts files of their own.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-use crate::common;
-
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use common::cluster::{ask, text};
+use super::*;
 use common::network::{Network, host};
-use common::{
-    Program, Server, binary, blocks, clients_folder, have, http, poll, quoted, run, skip,
-};
+use common::{Program, blocks, quoted};
 use tempfile::TempDir;
 
 const SECURITY: &str = "src/book/security.md";
@@ -90,25 +84,18 @@ impl Tunnels {
 
     #[track_caller]
     fn wait_for(&self, line: &str, expected: &str) {
-        poll(&format!("{line}: {expected}"), || self.ask(line).contains(expected).then_some(()));
+        wait_for_text(expected, || self.ask(line));
     }
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn nodes_and_clients_talk_through_stunnel() {
-    let programs = [
-        ("stunnel", "stunnel4"),
-        ("openssl", "openssl"),
-        ("redis-cli", "redis-tools"),
-        ("curl", "curl"),
-    ];
-    if !programs.iter().all(|(program, package)| have(program, package)) {
+    let is_installed = have("stunnel", "stunnel4") && have("openssl", "openssl");
+    if !(is_installed && have("redis-cli", "redis-tools") && have("curl", "curl")) {
         return;
     }
-    let Some(tunnels) = Tunnels::make() else {
-        return;
-    };
+    let Some(tunnels) = Tunnels::make() else { return };
     let _stunnels = [1, 2, 3].map(|number| tunnels.start_stunnel(number));
     let mut nodes = [1, 2, 3].map(|number| tunnels.start_node(number));
     let clients = blocks(SECURITY, "sh").remove(2);
@@ -116,7 +103,7 @@ fn nodes_and_clients_talk_through_stunnel() {
     tunnels.wait_for(ping, "PONG");
     tunnels.wait_for(curl, "ready");
 
-    // The nodes have met by their names, and have each other's writes.
+    // The nodes found each other by their names, and have each other's writes.
     let at = |node: &str, command: &str| ping.replace("node1", node).replace("PING", command);
     tunnels.wait_for(&at("node2", "SET name Dylan"), "OK");
     tunnels.wait_for(&at("node3", "GET name"), "Dylan");
@@ -137,9 +124,8 @@ fn nodes_and_clients_talk_through_stunnel() {
     nodes[2] = tunnels.start_node(3);
     tunnels.wait_for(&peers, "state=live");
 
-    let python = clients_folder().join("python").join("bin").join("python");
-    if !python.is_file() {
-        return skip("redis-py is not installed (.ci/run installs it)");
+    if !common::clients::have_client("python/bin/python") {
+        return;
     }
     let program = "\
 import redis
@@ -147,16 +133,14 @@ tls = dict(password='secret', ssl=True, ssl_ca_certs='ca.pem',
     ssl_certfile='client.pem', ssl_keyfile='client.key')
 for node in redis.Redis('node1', 8080, **tls), redis.RedisCluster('node2', 8080, **tls):
     print(node.get('name'))";
-    let line = format!("{} -c {}", quoted(python.display()), quoted(program));
+    let line = format!("{} -c {}", quoted(common::clients::python().display()), quoted(program));
     tunnels.wait_for(&line, "b'Dylan'\nb'Dylan'\n");
 }
 
 /// What the containers run, each on a machine of its own.
 #[test]
 fn the_nodes_of_the_compose_file_agree() {
-    let Some(network) = Network::make(3) else {
-        return;
-    };
+    let Some(network) = Network::make(3) else { return };
     let (compose, container) =
         (blocks(OPERATIONS, "yaml").remove(0), blocks(OPERATIONS, "dockerfile").remove(0));
     let variables = container.lines().find_map(|line| line.strip_prefix("ENV ")).unwrap();
@@ -171,18 +155,12 @@ fn the_nodes_of_the_compose_file_agree() {
         node.arg("server").args(command.split(' ')).env("KVSTORE_PASSWORD", "secret");
         node.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
         node.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
-        let mut server = Server::spawn(node).unwrap_or_else(|log| panic!("{command}: {log}"));
-        server.host = network.door(index).into();
-        server
+        network.serve(index, node)
     };
     let nodes: Vec<Server> = commands.iter().enumerate().map(start).collect();
-    poll("the third node serves, and there are three voters", || {
-        let mut wire = nodes[2].connect();
-        wire.ask("AUTH secret\n", "OK\n");
-        wire.send("INFO replication\n");
-        let voters = std::iter::repeat_with(|| wire.line()).take_while(|line| !line.is_empty());
-        voters.into_iter().any(|line| line == "raft_voters:3").then_some(())
-    });
+    let client = Client::connect_any(vec![nodes[2].address()], Some(b"secret".into()), SOON);
+    let mut client = client.expect("the third node serves");
+    wait_for_text("raft_voters:3", || plain(client.request(&[b"INFO", b"replication"]).unwrap()));
 }
 
 /// One name stands for all containers, as that of a service does. They start at once, in two halves
@@ -190,9 +168,7 @@ fn the_nodes_of_the_compose_file_agree() {
 #[test]
 fn nodes_that_have_one_name_find_each_other() {
     for way in ["", "--raft"] {
-        let Some(network) = Network::make(4) else {
-            return;
-        };
+        let Some(network) = Network::make(4) else { return };
         let folder = tempfile::tempdir().unwrap();
         let hosts = folder.path().join("hosts");
         let lines = (0..4).map(|index| format!("{} kv node{index}\n", host(index)));
@@ -205,9 +181,7 @@ fn nodes_that_have_one_name_find_each_other() {
             // With --raft, one node founds the cluster.
             node.args((way.is_empty() || index > 0).then_some("--peer=kv:8080"));
             node.args(Some(way).filter(|way| !way.is_empty()));
-            let mut server = Server::spawn(node).expect("it starts");
-            server.host = network.door(index).into();
-            server
+            network.serve(index, node)
         };
         let cut_halves = |is_cut| {
             for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
@@ -218,15 +192,12 @@ fn nodes_that_have_one_name_find_each_other() {
         cut_halves(true);
         let nodes = [3, 2, 1, 0].map(start);
         for (node, other) in nodes.iter().zip([2, 3, 0, 1]) {
-            let address = format!("address=node{other}:8080");
-            poll("it knows its half", || text(ask(node, &["PEERS"])).find(&address));
+            wait_for_peers(node, &format!("address=node{other}:8080"));
         }
         cut_halves(false);
         for node in &nodes {
-            poll("it knows the three others", || {
-                let states = text(ask(node, &["PEERS"]));
-                (states.matches("state=live").count() == 3).then_some(())
-            });
+            let live = || reply(node, "PEERS").matches("state=live").count();
+            wait_until("it knows the three others", || live() == 3);
         }
     }
 }
@@ -277,55 +248,8 @@ fn systemd_knows_every_line_of_the_service() {
     assert_eq!(complaints(&service.replace("LimitNOFILE", "Files")).len(), 1);
 }
 
-/// Series for two servers, and which alerts they give.
-const ALERT_TESTS: &str = r#"
-rule_files: [rules.yaml]
-tests:
-  - interval: 1m
-    input_series:
-      - {series: 'kvstore_memory_used_bytes{instance="full"}', values: '95x20'}
-      - {series: 'kvstore_memory_max_bytes{instance="full"}', values: '100x20'}
-      - {series: 'kvstore_memory_used_bytes{instance="unlimited"}', values: '95x20'}
-      - {series: 'kvstore_memory_max_bytes{instance="unlimited"}', values: '0x20'}
-      - {series: 'kvstore_raft_is_leader{job="agreed",instance="a"}', values: '0x20'}
-      - {series: 'kvstore_raft_is_leader{job="agreed",instance="b"}', values: '1x20'}
-      - {series: 'kvstore_raft_is_leader{job="lost",instance="c"}', values: '0x20'}
-      - {series: 'up{job="dead",instance="gone"}', values: '0x20'}
-      - {series: 'kvstore_replication_up{job="dead",instance="a",peer="gone"}', values: '0x20'}
-      - {series: 'up{job="cut",instance="a"}', values: '1x20'}
-      - {series: 'kvstore_replication_up{job="cut",instance="a",peer="b"}', values: '0x20'}
-      - {series: 'up{job="c",instance="d"}', values: '0x20'}
-      - {series: 'kvstore_replication_up{job="c",instance="a",peer="b"}', values: '1x20'}
-      - {series: 'kvstore_replication_up{job="c",instance="a",peer="wrong"}', values: '1x20'}
-      - {series: 'kvstore_replication_up{job="c",instance="wrong",peer="ip"}', values: '1x20'}
-      - {series: 'kvstore_replication_up{job="c",instance="wrong",peer="d"}', values: '0x20'}
-      - {series: 'kvstore_clock_skew_seconds{job="c",instance="a",peer="b"}', values: '0x20'}
-      - {series: 'kvstore_clock_skew_seconds{job="c",instance="a",peer="wrong"}', values: '30x20'}
-      - {series: 'kvstore_clock_skew_seconds{job="c",instance="wrong",peer="ip"}', values: '-30x20'}
-      - {series: 'kvstore_clock_skew_seconds{job="c",instance="wrong",peer="d"}', values: '0x20'}
-      - {series: 'kvstore_raft_commit_index{job="r",instance="a"}', values: '50000x20'}
-      - {series: 'kvstore_raft_applied_index{job="r",instance="a"}', values: '50000x20'}
-      - {series: 'kvstore_raft_applied_index{job="r",instance="slow"}', values: '30000x20'}
-      - {series: 'kvstore_wrong_passwords_total{instance="a"}', values: '0+60x20'}
-    alert_rule_test:
-      - {eval_time: 10m, alertname: KvstoreNearlyFull, exp_alerts: [{exp_labels: {instance: full}}]}
-      - {eval_time: 10m, alertname: KvstoreWithoutLeader, exp_alerts: [{exp_labels: {job: lost}}]}
-      - eval_time: 15m
-        alertname: KvstorePeerLost
-        exp_alerts: [{exp_labels: {job: cut, instance: a, peer: b}}]
-      - eval_time: 10m
-        alertname: KvstoreClockWrong
-        exp_alerts: [{exp_labels: {job: c, instance: wrong}}]
-      - eval_time: 10m
-        alertname: KvstoreEntriesMissing
-        exp_alerts: [{exp_labels: {job: r, instance: slow}}]
-      - eval_time: 10m
-        alertname: KvstorePasswordsGuessed
-        exp_alerts: [{exp_labels: {instance: a}}]
-"#;
-
 #[test]
-fn alerts_and_dashboard_ask_for_figures_that_there_are() {
+fn alerts_and_dashboard_ask_for_metrics_that_exist() {
     if !have("promtool", "prometheus") {
         return;
     }
@@ -341,20 +265,19 @@ fn alerts_and_dashboard_ask_for_figures_that_there_are() {
     // Behind the alerts, so that promtool reads the dashboard's questions too.
     let rules = blocks(OPERATIONS, "yaml").remove(1) + &recorded.collect::<String>();
     fs::write(folder.path().join("rules.yaml"), &rules).unwrap();
-    fs::write(folder.path().join("tests.yaml"), ALERT_TESTS).unwrap();
+    fs::write(folder.path().join("tests.yaml"), include_str!("alerts.yaml")).unwrap();
     for arguments in [["check", "rules", "rules.yaml"], ["test", "rules", "tests.yaml"]] {
         let output = run(Command::new("promtool").args(arguments).current_dir(folder.path()), "");
         assert_eq!(output.code, Some(0), "{output:?}");
     }
 
-    let data = folder.path().join("data");
-    let raft = Server::start(&["--raft", "--data-dir", data.to_str().unwrap()]);
-    let figures = [Server::start(&[]), raft].map(|node| http::get(&node, "/metrics").text());
-    let is_figure = |name: &str| {
-        figures.iter().flat_map(|text| text.split([' ', '\n', '{'])).any(|word| word == name)
+    let metrics =
+        [Node::memory(), Node::raft()].map(|it| http::get(&it.start(), "/metrics").text());
+    let is_metric = |name: &str| {
+        metrics.iter().flat_map(|text| text.split([' ', '\n', '{'])).any(|word| word == name)
     };
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let names = words.filter(|word| word.starts_with("kvstore_") || word.starts_with("process_"));
-    let unknown: Vec<&str> = names.filter(|name| !is_figure(name)).collect();
+    let unknown: Vec<&str> = names.filter(|name| !is_metric(name)).collect();
     assert_eq!(unknown, Vec::<&str>::new());
 }

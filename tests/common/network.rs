@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::Server;
+
 /// Machines that reach each other over a bridge. Clients come by a door to each, so that a machine
 /// that is cut off from the others can still be asked.
 #[derive(Debug)]
@@ -65,6 +67,10 @@ impl Network {
         .all(|line| self.command(line))
     }
 
+    pub fn machines(&self) -> usize {
+        self.doors.len()
+    }
+
     /// Where clients reach a machine.
     pub fn door(&self, index: usize) -> &str {
         &self.doors[index][1]
@@ -84,6 +90,13 @@ impl Network {
         let replace = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
         command.args(["-c", replace]).arg(hosts).arg(program);
         command
+    }
+
+    /// Starts a server by a command that runs on a machine.
+    pub fn serve(&self, index: usize, command: Command) -> Server {
+        let mut server = Server::spawn(command).unwrap_or_else(|log| panic!("{index}: {log}"));
+        server.host = self.door(index).into();
+        server
     }
 
     /// Pulls the cable between a machine and all others, or plugs it in again.

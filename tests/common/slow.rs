@@ -38,11 +38,6 @@ impl SlowPath {
         });
         path
     }
-
-    /// `localhost:port`.
-    pub fn address(&self) -> String {
-        format!("localhost:{}", self.port)
-    }
 }
 
 impl Drop for SlowPath {

@@ -115,22 +115,11 @@ fn zones_agree_with_brute_force() {
 }
 
 #[test]
-fn the_search_agrees_with_brute_force_on_puts_and_gets() {
+fn the_search_agrees_with_brute_force() {
     agrees(SMALL, search);
-}
-
-#[test]
-fn the_search_agrees_with_brute_force_on_deletes() {
     agrees(Shape { deletes: true, ..SMALL }, search);
-}
-
-#[test]
-fn the_search_agrees_with_brute_force_on_conditional_writes() {
     agrees(Shape { changes: true, ..SMALL }, search);
-    agrees(Shape { changes: true, distinct_values: 2, unknown_one_in: 2, ..SMALL }, search);
-}
-
-#[test]
-fn the_search_agrees_with_brute_force_on_values_put_twice() {
+    // Values that are put twice.
     agrees(Shape { deletes: true, distinct_values: 2, ..SMALL }, search);
+    agrees(Shape { changes: true, distinct_values: 2, unknown_one_in: 2, ..SMALL }, search);
 }

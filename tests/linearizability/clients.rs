@@ -1,6 +1,6 @@
 //! Clients that write and read at real servers, over TCP in RESP.
 
-use std::io::{self, BufReader, Write};
+use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -13,124 +13,90 @@ use super::{Event, Only, Operation, Outcome, Recorder, Value};
 
 /// How long a client waits after a failure before its next operation.
 const PAUSE: Duration = Duration::from_millis(10);
+/// A server that is silent for so long counts as lost.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What [`drive`] does.
-#[derive(Clone, Copy, Debug)]
-pub struct Load<'a> {
-    /// `host:port` of each server. Client *n* begins at address *n*, counted round.
-    pub addresses: &'a [String],
-    pub clients: usize,
-    /// Must be absent at first.
-    pub keys: &'a [&'a str],
-    /// Keys that conditional writes change, with `--raft`. Absent at first, too.
-    pub changed: &'a [&'a str],
-    /// A server that is silent for so long counts as lost.
-    pub timeout: Duration,
-    /// Decides which keys are put and read.
-    pub seed: u64,
-}
-
-/// Puts unique values and reads them back, each half of the time, and makes conditional writes of
-/// other keys, while `during` runs. What the clients saw is in the recorder, which `during` may ask
-/// how far they are.
-pub fn drive(load: &Load, during: impl FnOnce(&Recorder)) -> Recorder {
-    let recorder = Recorder::new();
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        for client in 0..load.clients {
-            let (recorder, is_over) = (&recorder, &is_over);
-            scope.spawn(move || {
-                let mut random = Random(load.seed.wrapping_add(client as u64));
-                let mut session = Session::new(recorder, client, load.addresses, load.timeout);
-                while !is_over.load(Ordering::Relaxed) {
-                    let all = [load.keys, load.changed].concat();
-                    let index = random.below(all.len() as u64) as usize;
-                    match random.below(2) {
-                        0 => session.get(all[index]),
-                        _ if index < load.keys.len() => session.put(all[index]),
-                        _ => session.change(all[index], &mut random),
-                    };
-                }
-            });
+/// Runs so many clients in threads while `during` runs, and returns their results. A client gets
+/// its number, and a function that says whether to go on.
+pub fn under_load<T: Send>(
+    clients: usize,
+    client: impl Fn(usize, &dyn Fn() -> bool) -> T + Sync,
+    during: impl FnOnce(),
+) -> Vec<T> {
+    struct EndOnDrop<'a>(&'a AtomicBool);
+    impl Drop for EndOnDrop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
         }
-        // Also when `during` fails: the scope waits for the clients.
-        let _end = EndOnDrop(&is_over);
-        during(&recorder);
-    });
-    recorder
-}
-
-/// Ends what goes on until then, also after a panic.
-pub struct EndOnDrop<'a>(pub &'a AtomicBool);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
+    let is_over = AtomicBool::new(false);
+    let run = &|number| client(number, &|| !is_over.load(Ordering::Relaxed));
+    thread::scope(|scope| {
+        // Also when `during` panics: the scope waits for the clients.
+        let end = EndOnDrop(&is_over);
+        let threads = Vec::from_iter((0..clients).map(|number| scope.spawn(move || run(number))));
+        during();
+        drop(end);
+        threads.into_iter().map(|thread| thread.join().expect("no client panics")).collect()
+    })
 }
 
 /// One client, which has one connection at a time and goes to the next address when it fails. It
 /// repeats no operation: a put that is sent twice may happen twice.
 pub struct Session<'a> {
-    recorder: &'a Recorder,
+    pub recorder: &'a Recorder,
     client: usize,
     addresses: &'a [String],
-    /// Counts the addresses that were tried.
+    /// Counts the addresses that were tried. Client *n* begins at address *n*.
     current: usize,
-    timeout: Duration,
     connection: Option<BufReader<TcpStream>>,
     /// The value that it read last.
     seen: Value,
 }
 
 impl<'a> Session<'a> {
-    pub fn new(
-        recorder: &'a Recorder,
-        client: usize,
-        addresses: &'a [String],
-        timeout: Duration,
-    ) -> Session<'a> {
-        let (current, connection, seen) = (client, None, 0);
-        Session { recorder, client, addresses, current, timeout, connection, seen }
+    pub fn new(recorder: &'a Recorder, client: usize, addresses: &'a [String]) -> Session<'a> {
+        Session { recorder, client, addresses, current: client, connection: None, seen: 0 }
     }
 
     /// Puts a value that nobody else puts. Whether it was acknowledged.
     pub fn put(&mut self, key: &str) -> bool {
         let value = self.recorder.unique_value();
-        let text = value.to_string();
-        let words: [&[u8]; 3] = [b"SET", key.as_bytes(), text.as_bytes()];
-        self.carry_out(key, &words, Operation::Put(value), |reply| {
-            (*reply == Response::Simple("OK".into())).then_some(Operation::Put(value))
+        let put = Operation::Put(value);
+        self.record(&[key], &format!("SET {key} {value}"), put, |reply| {
+            (*reply == Response::Simple("OK".into())).then_some(put)
         })
     }
 
     /// Reads a value. Whether there was a result.
     pub fn get(&mut self, key: &str) -> bool {
-        let (words, mut seen): ([&[u8]; 2], _) = ([b"GET", key.as_bytes()], self.seen);
-        let is_ok = self.carry_out(key, &words, Operation::Get(None), |reply| match reply {
-            Response::Null => Some(Operation::Get(None)),
-            Response::Bulk(text) => {
-                seen = number(key, text);
-                Some(Operation::Get(Some(seen)))
-            }
-            _ => None,
+        let mut seen = None;
+        let is_ok = self.record(&[key], &format!("GET {key}"), Operation::Get(None), |reply| {
+            seen = value_of(reply);
+            Some(Operation::Get(seen))
         });
-        self.seen = seen;
+        self.seen = seen.unwrap_or(self.seen);
         is_ok
+    }
+
+    /// Deletes a key. Whether there was a result.
+    pub fn delete(&mut self, key: &str) -> bool {
+        self.record(&[key], &format!("DEL {key}"), Operation::Delete(None), |reply| match reply {
+            Response::Integer(count @ 0..=1) => Some(Operation::Delete(Some(*count == 1))),
+            _ => None,
+        })
     }
 
     /// Some write that depends on what the key holds. Whether there was a result.
     pub fn change(&mut self, key: &str, random: &mut Random) -> bool {
         let (value, seen) = (self.recorder.unique_value(), self.seen);
-        let (new, old) = (value.to_string(), seen.to_string());
-        let (words, only, becomes) = match random.below(4) {
-            0 => (vec!["SET", key, &new, "NX"], Only::Absent, Some(value)),
-            1 => (vec!["SET", key, &new, "XX"], Only::Present, Some(value)),
-            2 => (vec!["DELIFEQ", key, &old], Only::Value(seen), None),
+        let (command, only, becomes) = match random.below(4) {
+            0 => (format!("SET {key} {value} NX"), Only::Absent, Some(value)),
+            1 => (format!("SET {key} {value} XX"), Only::Present, Some(value)),
+            2 => (format!("DELIFEQ {key} {seen}"), Only::Value(seen), None),
             _ => return self.swap(key, value),
         };
-        let words: Vec<&[u8]> = words.into_iter().map(str::as_bytes).collect();
-        self.carry_out(key, &words, Operation::Change(only, becomes, None), |reply| {
+        self.record(&[key], &command, Operation::Change(only, becomes, None), |reply| {
             let is_done = match reply {
                 Response::Simple(_) | Response::Integer(1) => true,
                 Response::Null | Response::Integer(0) => false,
@@ -142,94 +108,71 @@ impl<'a> Session<'a> {
 
     /// Puts a value, and reads the one before it.
     fn swap(&mut self, key: &str, value: Value) -> bool {
-        let text = value.to_string();
-        let words: [&[u8]; 3] = [b"GETSET", key.as_bytes(), text.as_bytes()];
-        self.carry_out(key, &words, Operation::Put(value), |reply| {
-            let only = match reply {
-                Response::Null => Only::Absent,
-                Response::Bulk(text) => Only::Value(number(key, text)),
-                _ => return None,
-            };
+        self.record(&[key], &format!("GETSET {key} {value}"), Operation::Put(value), |reply| {
+            let only = value_of(reply).map_or(Only::Absent, Only::Value);
             Some(Operation::Change(only, Some(value), Some(true)))
         })
     }
 
-    /// Deletes a key. Whether there was a result.
-    pub fn delete(&mut self, key: &str) -> bool {
-        let words: [&[u8]; 2] = [b"DEL", key.as_bytes()];
-        self.carry_out(key, &words, Operation::Delete(None), |reply| match reply {
-            Response::Integer(count @ 0..=1) => Some(Operation::Delete(Some(*count == 1))),
-            _ => None,
-        })
-    }
-
-    /// Carries out one operation and records it. `result` makes the operation with its result out
-    /// of a reply that is no error. After a failure the next operation goes to the next address.
-    fn carry_out(
+    /// Sends commands that are one operation on each of these keys, and records it. `result` adds
+    /// the result to the operation, from a reply that is no error. Whether there was such a reply.
+    pub fn record(
         &mut self,
-        key: &str,
-        words: &[&[u8]],
+        keys: &[&str],
+        commands: &str,
         operation: Operation,
         result: impl FnOnce(&Response) -> Option<Operation>,
     ) -> bool {
         let start = self.recorder.now();
-        let Some(answer) = self.exchange(words) else {
-            self.fail(); // There is no connection, so nothing was sent.
-            return false;
+        let reply = self.send(commands);
+        let end = Outcome::Ok(self.recorder.now());
+        let (operation, outcome) = match &reply {
+            Ok(reply) => (result(reply).unwrap_or_else(|| panic!("{commands}: {reply:?}")), end),
+            Err(outcome) => (operation, *outcome),
         };
-        let end = self.recorder.now();
-        let mut event = Event { client: self.client, start, operation, outcome: Outcome::Unknown };
-        match answer {
-            Ok(Response::Error(code, message)) => {
-                event.outcome = outcome_of_error(operation, &code, &message);
-            }
-            Ok(reply) => {
-                event.operation = result(&reply)
-                    .unwrap_or_else(|| panic!("{operation:?} of {key:?} got {reply:?}"));
-                event.outcome = Outcome::Ok(end);
-            }
-            Err(_) => {} // Broken or silent after the request was sent, at least in part.
-        }
-        self.recorder.add(key, event);
-        let is_ok = matches!(event.outcome, Outcome::Ok(_));
-        if !is_ok {
-            self.fail();
-        }
-        is_ok
+        let event = Event { client: self.client, start, operation, outcome };
+        keys.iter().for_each(|key| self.recorder.add(key, event));
+        reply.is_ok()
     }
 
-    /// Sends a request and reads the reply; `None` if there is no connection to be had.
-    fn exchange(&mut self, words: &[&[u8]]) -> Option<io::Result<Response>> {
+    /// Sends commands with `; ` between them. The reply to the last, or what a failure says of it.
+    pub fn send(&mut self, commands: &str) -> Result<Response, Outcome> {
+        let reply = self.exchange(commands);
+        if reply.is_err() {
+            self.connection = None;
+            self.current += 1;
+            thread::sleep(PAUSE);
+        }
+        reply
+    }
+
+    fn exchange(&mut self, commands: &str) -> Result<Response, Outcome> {
         if self.connection.is_none() {
             let address = &self.addresses[self.current % self.addresses.len()];
-            let stream = open(address, self.timeout, self.timeout).ok()?;
-            stream.set_read_timeout(Some(self.timeout)).ok()?;
+            let stream = open(address, TIMEOUT, TIMEOUT).map_err(|_| Outcome::Dropped)?;
+            stream.set_read_timeout(Some(TIMEOUT)).map_err(|_| Outcome::Dropped)?;
             self.connection = Some(BufReader::new(stream));
         }
-        let connection = self.connection.as_mut()?;
-        let sent = connection.get_mut().write_all(&encode(words));
-        Some(sent.and_then(|()| Response::read(connection)))
-    }
-
-    fn fail(&mut self) {
-        self.connection = None;
-        self.current += 1;
-        thread::sleep(PAUSE);
-    }
-}
-
-/// What an error reply says about an operation.
-fn outcome_of_error(operation: Operation, code: &str, message: &str) -> Outcome {
-    let is_read = matches!(operation, Operation::Get(_));
-    if message.contains("not stored") || is_read && code == "CLUSTERDOWN" {
-        Outcome::Dropped
-    } else {
-        // `outcome unknown`, and every error that makes no promise.
-        Outcome::Unknown
+        let connection = self.connection.as_mut().expect("connected");
+        let encoded = |line: &str| encode(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+        let requests = Vec::from_iter(commands.split("; ").map(encoded));
+        connection.get_mut().write_all(&requests.concat()).map_err(|_| Outcome::Unknown)?;
+        match requests.iter().try_fold(Response::Null, |_, _| Response::read(connection)) {
+            Ok(Response::Error(_, reason)) if reason.contains("not stored") => {
+                Err(Outcome::Dropped)
+            }
+            // `outcome unknown`, any error that makes no promise, or a broken connection.
+            Ok(Response::Error(..)) | Err(_) => Err(Outcome::Unknown),
+            Ok(reply) => Ok(reply),
+        }
     }
 }
 
-fn number(key: &str, text: &[u8]) -> Value {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.unwrap_or_else(|| panic!("{key:?} has a value of others: {}", text.escape_ascii()))
+/// The number that a read returned; `None` if the key was absent.
+pub fn value_of(reply: &Response) -> Option<Value> {
+    match reply {
+        Response::Null => None,
+        Response::Bulk(text) => Some(String::from_utf8_lossy(text).parse().expect("a number")),
+        other => panic!("no value: {other:?}"),
+    }
 }

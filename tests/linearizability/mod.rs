@@ -1,8 +1,7 @@
 //! Checks that what clients saw is linearizable, and drives clients that see it.
 //!
-//! [`checker`] explains the property and decides it. [`drive`] runs client threads that put and get
-//! over TCP, and records what they see in a [`Recorder`]. [`Session`] is one such client, for tests
-//! that need one by itself.
+//! [`checker`] explains the property and decides it. A [`Session`] is a client that puts and gets
+//! over TCP, and records what it sees in a [`Recorder`]. `tests/cluster/histories.rs` uses both.
 #![allow(dead_code, unused_imports)] // Each test target uses its part.
 
 mod checker;
@@ -10,5 +9,5 @@ mod clients;
 mod recorder;
 
 pub use checker::*;
-pub use clients::{EndOnDrop, Load, Session, drive};
+pub use clients::{Session, under_load, value_of};
 pub use recorder::Recorder;

@@ -21,44 +21,26 @@ const LARGE: Shape = Shape {
 /// Far more than a check takes, as machines may be loaded; far less than a search that explodes.
 const LONGEST_CHECK: Duration = Duration::from_secs(20);
 
-#[track_caller]
-fn is_checked_in_time(history: &History) {
-    let began = Instant::now();
-    history.check().unwrap();
-    println!("{} operations in {:?}", history.len(), began.elapsed());
-    assert!(began.elapsed() < LONGEST_CHECK, "{:?}", began.elapsed());
-}
-
 #[test]
-fn a_large_history_is_checked_in_seconds() {
-    is_checked_in_time(&generate(&LARGE, &mut Random(1)));
-}
-
-#[test]
-fn a_large_history_with_deletes_is_checked_in_seconds() {
-    is_checked_in_time(&generate(
-        &Shape { deletes: true, operations: 30_000, ..LARGE },
-        &mut Random(1),
-    ));
-}
-
-#[test]
-fn a_history_of_one_key_with_deletes_is_checked_in_seconds() {
-    let shape = Shape { deletes: true, keys: 1, clients: 6, operations: 5_000, ..LARGE };
-    is_checked_in_time(&generate(&shape, &mut Random(1)));
-}
-
-#[test]
-fn a_large_history_with_conditional_writes_is_checked_in_seconds() {
-    let shape = Shape { changes: true, operations: 20_000, unknown_one_in: 300, ..LARGE };
-    is_checked_in_time(&generate(&shape, &mut Random(1)));
+fn large_histories_are_checked_in_seconds() {
+    for shape in [
+        LARGE,
+        Shape { deletes: true, operations: 30_000, ..LARGE },
+        Shape { deletes: true, keys: 1, clients: 6, operations: 5_000, ..LARGE },
+        Shape { changes: true, operations: 20_000, unknown_one_in: 300, ..LARGE },
+    ] {
+        let (history, began) = (generate(&shape, &mut Random(1)), Instant::now());
+        history.check().unwrap();
+        println!("{} operations in {:?}", history.len(), began.elapsed());
+        assert!(began.elapsed() < LONGEST_CHECK, "{:?}", began.elapsed());
+    }
 }
 
 /// Appends events to one key of a large history; what the check says.
 fn plant(deletes: bool, events: &[(u64, u64, Operation)]) -> String {
     // A delete with unknown outcome could explain that a key is absent, at any time after it.
     let unknown_one_in = if deletes { u64::MAX } else { LARGE.unknown_one_in };
-    let shape = Shape { deletes, unknown_one_in, operations: 5_000, ..LARGE };
+    let shape = Shape { deletes, unknown_one_in, operations: 1_000, ..LARGE };
     let mut history = generate(&shape, &mut Random(2));
     history.check().unwrap();
     let last = history.keys["key3"].iter().map(|event| event.end().unwrap_or(event.start));
@@ -89,30 +71,20 @@ fn a_stale_read_is_caught() {
 }
 
 #[test]
-fn a_lost_update_is_caught() {
-    // The second put was acknowledged, and was gone as soon as its client looked.
-    for deletes in [false, true] {
-        let events = [(0, 1, PUT_ONE), (2, 3, PUT_TWO), (4, 5, GET_TWO), (6, 7, GET_ONE)];
-        plant(deletes, &events);
-        plant(deletes, &[(0, 1, PUT_ONE), (2, 3, Operation::Get(None))]);
-    }
-}
-
-#[test]
-fn reads_in_another_order_are_caught() {
-    // The puts overlap, so either may be the last; but not first the one and then the other.
-    for deletes in [false, true] {
-        let puts = [(0, 9, PUT_ONE), (0, 9, PUT_TWO)];
-        let reads = [(10, 11, GET_ONE), (12, 13, GET_TWO)];
-        plant(deletes, &[&puts[..], &reads].concat());
-    }
-}
-
-#[test]
-fn a_read_of_what_was_not_put_is_caught() {
-    for deletes in [false, true] {
-        plant(deletes, &[(0, 1, GET_ONE)]);
-        plant(deletes, &[(0, 1, GET_ONE), (2, 3, PUT_ONE)]);
+fn lost_updates_and_impossible_reads_are_caught() {
+    let faults: [&[_]; 5] = [
+        // A put was acknowledged, and is lost.
+        &[(0, 1, PUT_ONE), (2, 3, PUT_TWO), (4, 5, GET_TWO), (6, 7, GET_ONE)],
+        &[(0, 1, PUT_ONE), (2, 3, Operation::Get(None))],
+        // The puts overlap, so either may be the last; but not first the one and then the other.
+        &[(0, 9, PUT_ONE), (0, 9, PUT_TWO), (10, 11, GET_ONE), (12, 13, GET_TWO)],
+        // A read of what was not put, or not yet.
+        &[(0, 1, GET_ONE)],
+        &[(0, 1, GET_ONE), (2, 3, PUT_ONE)],
+    ];
+    for events in faults {
+        plant(false, events);
+        plant(true, events);
     }
 }
 

@@ -1,7 +1,5 @@
-//! The checker of histories checked: against brute force, with planted faults, for speed, and on
-//! real servers.
+//! Tests of the checker: against brute force, with planted faults, and for speed.
 
 mod brute_force;
 mod generated;
 mod planted;
-mod processes;

@@ -1,0 +1,213 @@
+//! The members of a cluster with `--raft`: founding, joining, moving, removal, and nodes of other
+//! clusters.
+
+use super::*;
+
+/// What a founder says that another member expects to have data.
+const MISSED: &str = "knows another node at this address";
+
+fn forget(cluster: &RaftCluster, address_or_id: &str) -> String {
+    cluster.reply(&format!("PEER FORGET {address_or_id}"))
+}
+
+#[test]
+fn members_are_removed_and_never_come_back_under_their_id() {
+    let mut cluster = RaftCluster::start(4, &[QUICK]);
+    // A dead node.
+    let dead = cluster.follower();
+    let id = field(&cluster[dead], "node_id");
+    cluster[dead].kill();
+    assert_eq!(forget(&cluster, &cluster[dead].address()), "OK");
+    cluster.wait_for_voters(3);
+    cluster[dead].restart();
+    wait_for_peers(&cluster[dead], "removed from the cluster by PEER FORGET");
+    let refusal = reply(&cluster[dead], "GET name");
+    assert_has(refusal, "CLUSTERDOWN this id was removed from the cluster");
+    // Emptied, it is a new node.
+    cluster[dead].wipe();
+    cluster[dead].restart();
+    cluster.wait_for_voters(4);
+    assert_ne!(field(&cluster[dead], "node_id"), id);
+    // The leader itself.
+    cluster.put("name", "Dylan");
+    let leader = cluster.leader();
+    assert_eq!(forget(&cluster, &cluster[leader].address()), "OK");
+    cluster[leader].kill();
+    cluster.wait_for_voters(3);
+    assert_eq!(cluster.reply("GET name"), "Dylan");
+    assert_has(forget(&cluster, "localhost:1"), "no member is 'localhost:1'");
+}
+
+#[test]
+fn a_running_follower_and_a_running_leader_are_removed_but_not_the_last_voter() {
+    // With the usual election timeout: the others must have answered within it, and a removed
+    // leader introduces itself again more often than that.
+    let cluster = RaftCluster::start(4, &["--request-timeout=15"]);
+    let leader = cluster.leader();
+    let [old, first, second, last] = [0, 1, 2, 3].map(|step| &cluster[(leader + step) % 4]);
+    ok(first, &format!("PEER FORGET {}", first.address()));
+    cluster.wait_for_voters(3);
+    ok(second, &format!("PEER FORGET {}", old.address()));
+    ok(second, "SET k v");
+    wait_for_reply(last, &format!("PEER FORGET {}", second.address()), "OK");
+    let forget_itself = || reply(last, &format!("PEER FORGET {}", last.address()));
+    wait_for_text("the last voter cannot be removed", forget_itself);
+}
+
+#[test]
+fn two_members_at_one_address_are_distinguished_by_their_ids() {
+    let mut cluster = RaftCluster::start(3, &[QUICK]);
+    let wiped = cluster.follower();
+    let (address, old) = (cluster[wiped].address(), field(&cluster[wiped], "node_id"));
+    cluster[wiped].wipe();
+    cluster[wiped].restart();
+    let new = field(&cluster[wiped], "node_id");
+    wait_for_peers(&cluster[0], &new);
+    wait_for_peers(&cluster[0], &format!("PEER FORGET {old} if it is gone"));
+    let refusal = forget(&cluster, &address);
+    for part in [&format!("several members are at '{address}'"), &old, &new] {
+        assert_has(&refusal, part);
+    }
+    assert_eq!(forget(&cluster, &old), "OK");
+    cluster.wait_for_voters(3);
+}
+
+#[test]
+fn nodes_of_other_clusters_are_refused_and_stop_nobody() {
+    let cluster = RaftCluster::start(1, &[QUICK]);
+    cluster.put("name", "Dylan");
+    let port = cluster[0].port;
+    let eventual = Node::memory().peer(port).start();
+    wait_for_peers(&eventual, "one of the two nodes is raft, the other eventual");
+    let named = Node::raft().with(&["--cluster=b"]).peer(port).start();
+    wait_for_peers(&named, "is of cluster 'b', and the node at");
+    wait_until_not_ready(&named, "start both with the same --cluster");
+    // A cluster of its own is not ready beside the one that it names.
+    let mut founder = RaftCluster::start(1, &[QUICK]).nodes.remove(0).peer(port);
+    founder.restart();
+    assert_has(wait_until_not_ready(&founder, "two clusters meet"), "kvstore export");
+    // A member of a larger one has a wrong seed.
+    let mut member = RaftCluster::start(2, &[QUICK]).nodes.remove(1);
+    member.seeds = vec![cluster[0].address()];
+    member.restart();
+    wait_for_peers(&member, "two clusters meet");
+    assert_eq!(number(&cluster[0], "raft_learners"), 0);
+    assert_eq!(cluster.reply("GET name"), "Dylan");
+}
+
+#[test]
+fn a_founder_whose_directory_was_emptied_serves_nothing() {
+    let mut cluster = RaftCluster::start(3, &[QUICK]);
+    cluster.put("name", "Dylan");
+    let wait_for_refusal =
+        |node: &Node| assert_has(wait_for_text(MISSED, || reply(node, "GET name")), "CLUSTERDOWN ");
+    cluster[0].wipe();
+    cluster[0].restart();
+    wait_for_refusal(&cluster[0]);
+    assert_eq!(cluster.reply("GET name"), "Dylan", "the others serve");
+    // Nobody joins it, and it does not forget this when it starts again.
+    wait_for_peers(&Node::raft().peer(cluster[0].port).start(), "serves nobody any more");
+    cluster[0].restart();
+    wait_for_refusal(&cluster[0]);
+    // All machines lost power, and this one started first. A client may have written to it.
+    for has_written in [false, true] {
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster[0].wipe();
+        cluster[0].restart();
+        wait_for_field(&cluster[0], "raft_role", "leader");
+        if has_written {
+            cluster.put("name", "new");
+        }
+        cluster.nodes[1..].iter_mut().for_each(Node::restart);
+        if !has_written {
+            wait_for_refusal(&cluster[0]);
+        }
+        // Also after its next start, when its directory is no longer new.
+        for _ in 0..2 {
+            wait_until_not_ready(&cluster[0], MISSED);
+            cluster[0].restart();
+        }
+    }
+}
+
+#[test]
+fn a_new_node_joins_the_others_when_the_first_one_that_answered_is_gone() {
+    let mut cluster = RaftCluster::start(1, &[QUICK]);
+    cluster.put("name", "Dylan");
+    cluster[0].kill();
+    // It does not lead for long enough to let anybody in.
+    let founder = Node::raft().with(&["--election-timeout=10000"]).start();
+    let new = Node::raft().peer(founder.port).peer(cluster[0].port).start();
+    wait_for_peers(&new, "state=live");
+    drop(founder);
+    cluster[0].restart();
+    wait_for_reply(&new, "GET name", "Dylan");
+}
+
+/// Both name each other, so nobody founds. The message says to start one without `--peer`.
+#[test]
+fn a_new_node_joins_the_founder_that_replaces_its_seed() {
+    let [first, second] = [(); 2].map(|()| Node::raft().with(&[QUICK]));
+    let mut first = first.peer(second.port).start();
+    let second = second.peer(first.port).start();
+    // After several calls, in each of which the row's counts of bytes grow.
+    let mut before = String::new();
+    for _ in 0..4 {
+        let advice = || wait_for_peers(&second, "start one node without --peer");
+        before = poll("it has called again", || Some(advice()).filter(|row| *row != before));
+    }
+    first.wipe();
+    first.seeds.clear();
+    first.restart();
+    wait_for_reply(&second, "SET k v", "OK");
+}
+
+#[test]
+fn members_that_restart_at_other_addresses_find_each_other() {
+    let mut cluster = RaftCluster::start(3, &[QUICK]);
+    let wait_until_found = |cluster: &RaftCluster| {
+        cluster.leader();
+        for node in cluster.running() {
+            ok(node, "PUT k v");
+        }
+        for node in cluster.running() {
+            for other in cluster.running().filter(|other| other.port != node.port) {
+                wait_for_peers(node, &other.address());
+            }
+        }
+        cluster.wait_until_equal();
+    };
+    // One moves while the others run.
+    let moved = cluster.follower();
+    cluster[moved].port = free_port();
+    cluster[moved].restart();
+    wait_for_peers(&cluster[cluster.leader()], &cluster[moved].address());
+    wait_until_found(&cluster);
+    // All restart without seeds, and only one keeps its address.
+    for stays in 0..2 {
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        for (index, node) in cluster.nodes.iter_mut().enumerate() {
+            node.port = if index == stays { node.port } else { free_port() };
+            node.seeds.clear();
+            node.restart();
+        }
+        wait_until_found(&cluster);
+    }
+    // Two swap their addresses, and the third stays away.
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    (cluster[0].port, cluster[1].port) = (cluster[1].port, cluster[0].port);
+    cluster.nodes[..2].iter_mut().for_each(Node::restart);
+    cluster.leader();
+    ok(&cluster[0], "PUT k v");
+}
+
+#[test]
+fn a_removed_leader_keeps_no_slots() {
+    let mut cluster = RaftCluster::start(3, &["--redis-cluster"]);
+    let leader = cluster.leader();
+    ok(&cluster[leader], &format!("PEER FORGET {}", cluster[leader].address()));
+    // Alone, the last node elects nobody: it knows no later leader than the removed one.
+    cluster[(leader + 1) % 3].kill();
+    let shards = ask(&cluster[(leader + 2) % 3], &["CLUSTER", "SHARDS"]);
+    assert!(matches!(&shards, Response::Array(shards) if shards.len() == 1), "{shards:?}");
+}

@@ -1,0 +1,129 @@
+//! A node is ready only when it has the data. Otherwise a rolling restart would go on to the last
+//! node that has it.
+
+use super::*;
+
+#[test]
+fn nodes_in_memory_that_are_restarted_one_by_one_lose_nothing() {
+    let [first, second] = [Node::memory(), Node::memory()];
+    let mut nodes = linked([first.peer(second.port), second]);
+    put_keys(&nodes[0], 20_000, 1);
+    wait_for_reply(&nodes[1], "DBSIZE", 20_000);
+    for index in [0, 1, 0] {
+        nodes[index].restart();
+        // A key that is still to come is waited for. After a second, the client has to ask again.
+        let value = poll("it answers", || client(&nodes[index]).get("key19999").ok());
+        assert_eq!(value, Some(b"v".into()));
+        wait_until_ready(&nodes[index]);
+        assert_eq!(reply(&nodes[index], "DBSIZE"), "20000");
+    }
+}
+
+/// A pod in memory restarts, and its network works a while later.
+#[test]
+fn a_node_without_data_is_not_ready_before_a_peer_had_time_to_answer() {
+    let other = Node::memory();
+    let pod = Node::memory().peer(other.port).with(&["--peer=late.invalid:1"]).start();
+    assert_eq!(readiness(&pod), "503 not ready: starting: no --peer with data has answered yet");
+    let other = other.start();
+    ok(&other, "PUT k v");
+    wait_until_ready(&pod);
+    wait_for_value(&pod, "k", Some("v"));
+}
+
+#[test]
+fn a_node_without_data_is_not_ready_while_one_that_it_does_not_know_misses_it() {
+    let [mut founder, mut second, third] = linked([Node::memory(), Node::disk(), Node::memory()]);
+    ok(&third, "PUT k v");
+    founder.kill();
+    second.kill();
+    let second = Node::memory().at(second.port).peer(founder.port).start();
+    let misses = format!("{} knows another node at this address", third.address());
+    wait_until_not_ready(&second, &misses);
+    // Another one without data changes nothing.
+    let fourth = Node::memory().peer(second.port).start();
+    wait_for(&second, fourth.port, "live");
+    wait_until_not_ready(&second, &misses);
+    // Nor does a client, which does not know what is missing.
+    reply(&second, "PUT k w");
+    assert_has(readiness(&second), "503 ");
+}
+
+#[test]
+fn a_first_node_that_has_lost_its_directory_is_not_ready_until_it_has_the_data() {
+    let [mut first, second] = linked([Node::disk(), Node::disk()]);
+    ok(&first, "SET k v");
+    wait_for_value(&second, "k", Some("v"));
+    first.wipe();
+    first.restart();
+    assert_has(readiness(&first), "503 ");
+    wait_until_not_ready(&first, "start this one with");
+    first.seeds = vec![second.address()];
+    first.restart();
+    wait_for_value(&first, "k", Some("v"));
+    wait_until_ready(&first);
+}
+
+/// Each of two empty nodes reaches the other, which `--peer` names.
+#[test]
+fn two_nodes_that_have_lost_their_directories_do_not_reassure_each_other() {
+    let mut nodes = linked([(); 3].map(|()| Node::disk()));
+    ok(&nodes[2], "SET k v");
+    nodes.iter().for_each(|node| wait_for_value(node, "k", Some("v")));
+    nodes.iter_mut().for_each(Node::kill);
+    let [first, second, whole] = &mut nodes;
+    first.seeds = vec![second.address()];
+    for node in [&mut *first, &mut *second] {
+        node.wipe();
+        node.restart();
+    }
+    wait_for(first, second.port, "live");
+    whole.restart();
+    let way_out = format!("start this one with an empty directory and --peer {}", whole.address());
+    wait_until_not_ready(first, &way_out);
+    wait_until_not_ready(second, &way_out);
+    first.seeds = vec![whole.address()];
+    first.restart();
+    // The other one follows.
+    for node in [first, second] {
+        wait_for_value(node, "k", Some("v"));
+        wait_until_ready(node);
+    }
+}
+
+/// It gets the data slowly, and is killed in the middle. When it returns, nobody is there.
+#[test]
+#[ignore = "waits for a slow path"]
+fn a_node_is_not_ready_before_its_first_copy_is_whole_in_ci() {
+    const KEYS: usize = 12_000;
+    let mut old = Node::disk().start();
+    put_keys(&old, KEYS, 1_000);
+    let (mut new, path) = Node::disk().peer(old.port).behind_slow_path(400_000);
+    new.restart();
+    // It names one that has no more than a part itself.
+    let third = Node::disk().peer(path.port).start();
+    wait_until("a part is here", || own_keys(&new) > 0);
+    wait_until_ready(&third);
+    assert_eq!(own_keys(&third), KEYS);
+    drop(third);
+    // Batches of about 1,010 keys come from both others, and the newest may not be on the disk yet.
+    wait_until("three batches are here", || own_keys(&new) > 2_100);
+    old.kill();
+    new.options.clear();
+    new.restart();
+    assert!((1..KEYS).contains(&own_keys(&new)));
+    assert_has(reply(&new, "GET nothing"), "still gets what the others have");
+    assert_has(readiness(&new), "503 ");
+    old.restart();
+    wait_until_ready(&new);
+    assert_eq!(own_keys(&new), KEYS);
+}
+
+#[test]
+fn a_new_node_of_an_empty_cluster_does_not_wait_for_one_that_is_away() {
+    let [first, away] = linked([Node::disk(), Node::disk()]);
+    drop(away);
+    let new = Node::disk().peer(first.port).start();
+    wait_until_ready(&new);
+    assert_eq!(get(&new, "k"), None);
+}

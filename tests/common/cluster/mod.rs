@@ -1,0 +1,176 @@
+//! Several nodes: asking them, and waiting until they are as they should be. [`Node`] starts them.
+
+use std::net::TcpListener;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
+
+use super::{SOON, Server, http, poll};
+use kvstore::client::{Client, Response};
+
+mod node;
+pub use node::*;
+
+/// How [`reply`] shows a missing value.
+pub const NIL: &str = "(nil)";
+
+pub fn client(server: &Server) -> Client {
+    Client::connect(&server.address()).expect("it serves")
+}
+
+pub fn ask(server: &Server, words: &[&str]) -> Response {
+    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    client(server).request(&words).expect("a reply")
+}
+
+pub fn text(response: Response) -> String {
+    match response {
+        Response::Bulk(bytes) => String::from_utf8(bytes).expect("text"),
+        Response::Array(rows) => rows.into_iter().map(|row| text(row) + "\n").collect(),
+        Response::Error(_, message) => message,
+        other => format!("{other:?}"),
+    }
+}
+
+/// A reply as a person reads it: `OK`, `7`, [`NIL`], `ERR reason`, or a line for each item.
+pub fn plain(response: Response) -> String {
+    match response {
+        Response::Simple(word) => word,
+        Response::Integer(number) => number.to_string(),
+        Response::Null => NIL.into(),
+        Response::Error(code, message) => format!("{code} {message}"),
+        Response::Array(items) => items.into_iter().map(|item| plain(item) + "\n").collect(),
+        value => text(value),
+    }
+}
+
+/// The [`plain`] reply to a command whose words have no spaces.
+pub fn reply(server: &Server, command: &str) -> String {
+    plain(ask(server, &Vec::from_iter(command.split(' '))))
+}
+
+/// Sends a command that must succeed.
+#[track_caller]
+pub fn ok(server: &Server, command: &str) {
+    assert_eq!(reply(server, command), "OK", "{command:.80}");
+}
+
+pub fn get(server: &Server, key: &str) -> Option<String> {
+    let value = client(server).get(key).expect("a reply");
+    value.map(|value| String::from_utf8(value).expect("text"))
+}
+
+/// Puts all these keys, each with its value behind a space, in pipelines.
+pub fn put_all(server: &Server, pairs: impl Iterator<Item = String>) {
+    let (mut wire, mut requests) = (server.connect(), pairs.map(|pair| format!("PUT {pair}\n")));
+    while let batch @ [_, ..] = &Vec::from_iter(requests.by_ref().take(1_000))[..] {
+        wire.ask(batch.concat(), "OK\n".repeat(batch.len()));
+    }
+}
+
+/// A line of a section of `INFO`.
+pub fn figure(server: &Server, section: &str, name: &str) -> String {
+    let (info, start) = (reply(server, &format!("INFO {section}")), format!("{name}:"));
+    let line = info.lines().find_map(|line| line.strip_prefix(&start));
+    line.unwrap_or_else(|| panic!("no {name} in {info}")).to_string()
+}
+
+pub fn field(server: &Server, name: &str) -> String {
+    figure(server, "replication", name)
+}
+
+pub fn number(server: &Server, name: &str) -> u64 {
+    field(server, name).parse().expect("a number")
+}
+
+/// The row that `PEERS` has for the peer at a port.
+pub fn row(server: &Server, port: u16) -> Option<String> {
+    let address = format!(":{port} ");
+    reply(server, "PEERS").lines().find(|row| row.contains(&address)).map(str::to_string)
+}
+
+/// The status and the text of `/readyz`, such as `200 ready`.
+pub fn readiness(server: &Server) -> String {
+    let response = http::get(server, "/readyz");
+    format!("{} {}", response.status, response.text().trim_end())
+}
+
+#[track_caller]
+pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+    poll(what, || is_so().then_some(()));
+}
+
+/// Waits until an answer is good, and returns it. A failure shows the last answer.
+#[track_caller]
+fn wait_for_answer(
+    wanted: &str,
+    mut ask: impl FnMut() -> String,
+    is_good: impl Fn(&str) -> bool,
+) -> String {
+    let began = Instant::now();
+    let answer = poll(wanted, || Some(ask()).filter(|it| is_good(it) || began.elapsed() > SOON));
+    assert!(is_good(&answer), "waited {SOON:?} for \"{wanted:.200}\", got \"{answer:.2000}\"");
+    answer
+}
+
+/// Waits until an answer contains `part`, and returns it.
+#[track_caller]
+pub fn wait_for_text(part: &str, ask: impl FnMut() -> String) -> String {
+    wait_for_answer(part, ask, |answer| answer.contains(part))
+}
+
+/// Waits until a command gets exactly this [`reply`].
+#[track_caller]
+pub fn wait_for_reply(server: &Server, command: &str, wanted: impl ToString) {
+    let wanted = wanted.to_string();
+    wait_for_answer(&wanted, || reply(server, command), |answer| answer == wanted);
+}
+
+#[track_caller]
+pub fn wait_for_value(server: &Server, key: &str, value: Option<&str>) {
+    let what = format!("{key} becomes {value:?} on {}", server.port);
+    wait_until(&what, || get(server, key).as_deref() == value);
+}
+
+/// Waits until the peer at a port is in this state.
+#[track_caller]
+pub fn wait_for(server: &Server, port: u16, state: &str) {
+    wait_for_text(&format!(" state={state}"), || row(server, port).unwrap_or_default());
+}
+
+#[track_caller]
+pub fn wait_until_ready(server: &Server) {
+    wait_for_text("200 ready", || readiness(server));
+}
+
+/// A free port. Not one of those that the system gives to whoever names none: another test may get
+/// that one at once.
+pub fn free_port() -> u16 {
+    free_ports(1)
+}
+
+/// The first of so many free ports in a row.
+pub fn free_ports(count: u16) -> u16 {
+    let range =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let given_out_from =
+        range.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(32_768);
+    free_ports_in(
+        if given_out_from > 11_000 { 10_000..given_out_from } else { 61_000..65_000 },
+        count,
+    )
+}
+
+/// The first of so many free ports in a row, out of these.
+pub fn free_ports_in(ports: Range<u16>, count: u16) -> u16 {
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    poll("a port is free", || {
+        // Processes begin at different places, so that they seldom try the same port at a time.
+        let tried = std::process::id()
+            .wrapping_mul(101)
+            .wrapping_add(TRIED.fetch_add(count.into(), Ordering::Relaxed));
+        let port = ports.start + (tried % u32::from(ports.end - ports.start - count)) as u16;
+        let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+        (port..port + count).all(is_free).then_some(port)
+    })
+}
