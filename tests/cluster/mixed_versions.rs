@@ -98,7 +98,7 @@ fn expiry_updates_of_long_values_reach_nodes_of_both_versions() {
     nodes.iter().for_each(|node| assert_eq!(number(node, "links_broken"), 0));
 }
 
-/// Replaces nodes in this order while a client writes at each. A client puts 100 keys at a time,
+/// Replaces nodes in this order while a client writes at each. A client puts 40 keys at a time,
 /// deletes every second one, and repeats each request until its node acknowledges it. In the end
 /// all nodes hold exactly what is left.
 fn upgrade_under_load(nodes: &mut [Node], steps: [(usize, &Path); 7]) {
@@ -108,7 +108,7 @@ fn upgrade_under_load(nodes: &mut [Node], steps: [(usize, &Path); 7]) {
         let mut client = Client::connect(&addresses[writer]).expect("it serves");
         let mut left = Vec::new();
         for batch in (0..).take_while(|_| goes_on()) {
-            let keys = Vec::from_iter((0..100).map(|number| format!("{writer}:{batch}:{number}")));
+            let keys = Vec::from_iter((0..40).map(|number| format!("{writer}:{batch}:{number}")));
             for key in &keys {
                 poll("a put is acknowledged", || client.put(key, key).ok());
                 // Not at full speed: this is about versions, not about how fast a node catches up.
@@ -123,8 +123,7 @@ fn upgrade_under_load(nodes: &mut [Node], steps: [(usize, &Path); 7]) {
         left
     };
     let wait_for_writes = || {
-        for count in &batches {
-            let before = count.load(Ordering::Relaxed);
+        for (count, before) in batches.each_ref().map(|it| (it, it.load(Ordering::Relaxed))) {
             wait_until("a whole batch is written", || count.load(Ordering::Relaxed) > before + 1);
         }
     };

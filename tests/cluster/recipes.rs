@@ -207,7 +207,7 @@ fn the_service_starts_and_stops_by_its_own_lines() {
     let service = blocks(OPERATIONS, "systemd").remove(0).replace("\\\n", "");
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("password"), "secret\n").unwrap();
-    // systemd replaces variables as a shell does.
+    // systemd replaces `${NAME}` as a shell does that splits no words.
     let line = |key: &str| {
         let line = service.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         // A `+` gives it the rights of root.
@@ -215,7 +215,9 @@ fn the_service_starts_and_stops_by_its_own_lines() {
         let line = line.replace("/usr/local/bin/kvstore", &quoted(binary().display()));
         let line = line.replace("/etc/kvstore.password", "${CREDENTIALS_DIRECTORY}/password");
         let mut command = Command::new("bash");
-        command.args(["-c", &format!("exec {line}")]).env("CREDENTIALS_DIRECTORY", folder.path());
+        command
+            .args(["-c", &format!("IFS=; exec {line}")])
+            .env("CREDENTIALS_DIRECTORY", folder.path());
         command.envs([("KVSTORE_BIND", "0.0.0.0"), ("KVSTORE_DATA_DIR", "")]);
         command
     };

@@ -157,7 +157,9 @@ impl Node {
         let node = Node::disk();
         fs::create_dir(node.directory()).expect("created");
         for file in fs::read_dir(directory).expect("listed").flatten() {
-            fs::copy(file.path(), node.directory().join(file.file_name())).expect("copied");
+            let copied = fs::copy(file.path(), node.directory().join(file.file_name()));
+            // A node that runs may have renamed a temporary file meanwhile.
+            assert!(copied.is_ok() || !file.path().exists(), "{copied:?}");
         }
         node
     }
