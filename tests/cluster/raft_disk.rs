@@ -167,9 +167,10 @@ fn an_export_of_a_survivor_has_all_of_its_data_or_names_the_way_out() {
     assert_has(refused.stderr, "with --stale");
     let partial = export(&cluster[0], &["--stale"]);
     assert_eq!(partial.code, Some(1), "{}", partial.stderr);
-    assert_has(partial.stderr, "--force-new-cluster");
+    let command = partial.stderr.split('`').nth(1).expect("a command");
     cluster[0].kill();
-    run_with(&cluster[0], &["--force-new-cluster"], 0);
+    let words = command.strip_prefix("kvstore ").expect("this program").split_whitespace();
+    assert_eq!(run(Command::new(binary()).args(words), "").code, Some(0), "{command}");
     cluster[0].restart();
     let whole = export(&cluster[0], &["--stale"]);
     assert_eq!(whole.code, Some(0), "{}", whole.stderr);
