@@ -119,7 +119,7 @@ impl HeaderRead {
 }
 
 /// Reads the headers of all segments, and decides what recovery does with each file.
-pub fn survey(files: &dyn FileLayer, directory: &Directory) -> Result<Recovered> {
+pub fn inspect(files: &dyn FileLayer, directory: &Directory) -> Result<Recovered> {
     let names = files.names()?;
     let found = read_headers(files, &names)?;
     let with_frames = found.iter().filter(|found| !found.is_empty());
@@ -130,36 +130,36 @@ pub fn survey(files: &dyn FileLayer, directory: &Directory) -> Result<Recovered>
     let id = directory.id.or(ids.next_back());
     let is_unfinished =
         |name: &&String| name.strip_suffix(TEMPORARY).and_then(SegmentName::parse).is_some();
-    let mut survey = Recovered {
+    let mut inspected = Recovered {
         directory: Directory { id, ..*directory },
         next_number: found.last().map_or(1, |found| found.name.number + 1),
         obsolete: names.iter().filter(is_unfinished).cloned().collect(),
         ..Recovered::default()
     };
-    survey.check_node_file(directory.id.is_some(), &found)?;
+    inspected.check_node_file(directory.id.is_some(), &found)?;
     let snapshots = found.iter().filter(|found| !found.name.kind.is_log() && found.is_of(id));
     let snapshot = snapshots.map(|found| found.name.number).max().unwrap_or(0);
     for found in &found {
-        survey.place(found, snapshot, last)?;
+        inspected.place(found, snapshot, last)?;
     }
-    let mut inventory = manifest::read(files)?;
-    if found.last().map(|found| found.name) > inventory.names.last().copied() {
+    let mut listed = manifest::read(files)?;
+    if found.last().map(|found| found.name) > listed.names.last().copied() {
         // A disk without room has refused the newest one, or a released version has written logs.
-        inventory = manifest::Inventory::default();
+        listed = manifest::Manifest::default();
     }
     let find = |name| found.iter().find(|found| found.name == name);
-    survey.settled = inventory.settled.map(|(until, log, synced)| {
+    inspected.settled = listed.settled.map(|(until, log, synced)| {
         if find(log).is_some_and(|found| found.len >= synced) { until } else { 0 }
     });
     let is_missing = |name: &&SegmentName| name.number > snapshot && find(**name).is_none();
-    if let Some(name) = inventory.names.iter().find(is_missing) {
-        let way_out = survey.directory.way_out();
-        survey.lose(Error::Corrupt(format!(
+    if let Some(name) = listed.names.iter().find(is_missing) {
+        let way_out = inspected.directory.way_out();
+        inspected.lose(Error::Corrupt(format!(
             "{name} is missing, or a snapshot that has replaced it, and with it acknowledged \
              writes. {way_out}"
         )))?;
     }
-    Ok(survey)
+    Ok(inspected)
 }
 
 /// Returns the bytes of all segments of the directory `id` whose headers are whole.

@@ -37,7 +37,7 @@ const SETTLED: &str = "settled ";
 
 /// The content of the file.
 #[derive(Debug, Default)]
-pub struct Inventory {
+pub struct Manifest {
     /// The segments that there must be, unless a later snapshot has replaced them.
     pub names: Vec<SegmentName>,
     /// Up to when tombstones may go, and the name and length of the newest log then.
@@ -63,22 +63,22 @@ pub fn write(
     replace(files, SEGMENTS, &with_checksum(text))
 }
 
-/// Reads the file. Returns an empty inventory if it is missing or damaged.
-pub fn read(files: &dyn FileLayer) -> io::Result<Inventory> {
+/// Reads the file. Returns an empty listed if it is missing or damaged.
+pub fn read(files: &dyn FileLayer) -> io::Result<Manifest> {
     let Some(text) = read_text(files, SEGMENTS)? else {
-        return Ok(Inventory::default());
+        return Ok(Manifest::default());
     };
     let lines = &text[..text.rfind("crc32 ").unwrap_or(0)];
     if with_checksum(lines.into()) != text {
         warn!("the file {SEGMENTS} is damaged, so nobody notices whether others are missing");
-        return Ok(Inventory::default());
+        return Ok(Manifest::default());
     }
     let settled = lines.lines().find_map(|line| {
         let mut words = line.strip_prefix(SETTLED)?.split(' ');
         let until = parse_id(words.next()?)?;
         Some((until, SegmentName::parse(words.next()?)?, words.next()?.parse().ok()?))
     });
-    Ok(Inventory { names: lines.lines().filter_map(SegmentName::parse).collect(), settled })
+    Ok(Manifest { names: lines.lines().filter_map(SegmentName::parse).collect(), settled })
 }
 
 impl WriteAheadLog {

@@ -16,7 +16,7 @@ use std::time::Instant;
 use crossbeam_channel::bounded;
 
 use super::files::FileLayer;
-use super::inspection::{Directory, Recovered, survey};
+use super::inspection::{Directory, Recovered, inspect};
 use super::replay::{BATCH_BYTES, RecordBatch, read_segments};
 use crate::error::{Error, Result};
 use crate::locks::lock;
@@ -43,7 +43,7 @@ pub fn recover(
     directory: &Directory,
 ) -> Result<Recovered> {
     let began = Instant::now();
-    let mut found = survey(files, directory)?;
+    let mut found = inspect(files, directory)?;
     // Expiry updates whose values may be in other batches.
     let (time_max, lacking) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let take = |batch: RecordBatch| match target {

@@ -41,7 +41,7 @@ pub const BATCH_BYTES: usize = 256 * 1024;
 /// Bytes read from a file at a time.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Reads all segments that a survey has found, in order, and passes their records to `take`.
+/// Reads all segments that the inspection has found, in order, and passes their records to `take`.
 /// Changes no file. Notes where each segment ends, and what of it [`settle`] must make safe.
 pub fn read_segments(
     files: &dyn FileLayer,

@@ -230,8 +230,8 @@ fn a_log_that_is_shorter_than_it_was_has_settled_nothing() {
         let mut files = disk_files(&driver.disk);
         let log = files.iter_mut().find(|(file, _)| *file == name).expect("the log");
         log.1 = &log.1[..log.1.len() - cut];
-        let survey = inspection::survey(&ModelDisk::with(&files), &directory_of(&driver.disk));
-        survey.expect("sound").settled
+        let inspected = inspection::inspect(&ModelDisk::with(&files), &directory_of(&driver.disk));
+        inspected.expect("sound").settled
     };
     assert_eq!([settled(0), settled(1)], [Some(u64::MAX), Some(0)]);
     // As version 0.2.0 writes it.
