@@ -73,7 +73,7 @@ impl Acceptor for ReplicationManager {
                 let own = members.identity.node_id;
                 let is_news = members.bans.insert(own);
                 drop(members);
-                self.update_standing();
+                self.update_admission();
                 if is_news {
                     warn!("{REMOVED}");
                     self.inbound.close(|_| true);

@@ -45,30 +45,30 @@ const LATE_MS: u64 = 20_000;
 
 impl ReplicationManager {
     /// Starts the thread `tombstones`.
-    pub(super) fn start_forgetting(self: &Arc<Self>) -> Result<()> {
+    pub(super) fn start_tombstone_gc(self: &Arc<Self>) -> Result<()> {
         let manager = Arc::clone(self);
-        let forget = move || loop {
+        let collect = move || loop {
             thread::sleep(INTERVAL);
             // Threads may have ended, or could not start.
             if lock(&manager.members).by_link.len() != manager.links().len() {
                 manager.update_links();
             }
-            manager.forget_deletes();
+            manager.collect_tombstones();
         };
-        Ok(spawn("tombstones", forget)?)
+        Ok(spawn("tombstones", collect)?)
     }
 
     /// One run of the thread: drops the tombstones that are no longer needed.
-    pub fn forget_deletes(self: &Arc<Self>) {
+    pub fn collect_tombstones(self: &Arc<Self>) {
         // Retries in case a full disk refused the members earlier, which was logged. A node that
         // restarts without its members drops tombstones that they need.
         let _ = self.save_members();
         self.note_callers();
-        self.update_standing();
+        self.update_admission();
         self.update_catching_up();
         self.lose_silent();
-        self.forget_if_alone();
-        self.forget_tombstones();
+        self.drop_all_if_alone();
+        self.drop_stable();
     }
 
     /// Nodes in memory that were silent for `--tombstone-grace` have ended, and their data with
@@ -97,7 +97,7 @@ impl ReplicationManager {
     }
 
     /// Drops all tombstones, and keeps none from now on, if this node is alone.
-    fn forget_if_alone(&self) {
+    fn drop_all_if_alone(&self) {
         let mut members = lock(&self.members);
         members.alone_for = if members.is_alone() { members.alone_for + 1 } else { 0 };
         if members.alone_for < INTRODUCTIONS_WAIT {
@@ -115,7 +115,7 @@ impl ReplicationManager {
     }
 
     /// Drops the tombstones that no member needs.
-    fn forget_tombstones(&self) {
+    fn drop_stable(&self) {
         let has_patience = lock(&self.stability).rule != Rule::NoComparison;
         let mut members = lock(&self.members);
         members.leaving.values_mut().for_each(|silent_for| *silent_for += 1);
@@ -281,7 +281,7 @@ impl ReplicationManager {
         drop(members);
         if self.storage.is_some() && dropped > settled {
             self.is_old_copy.store(true, Ordering::SeqCst);
-            self.update_standing();
+            self.update_admission();
             self.inbound.close(|_| true);
             return Err(old_copy());
         }
@@ -354,7 +354,7 @@ mod tests {
         manager.clock.observe(version.time);
         let is_kept_after = |ms| {
             now_ms.fetch_add(ms, Ordering::Relaxed);
-            manager.forget_deletes();
+            manager.collect_tombstones();
             manager.store.size().tombstones == 1
         };
         assert!((0..80).all(|_| is_kept_after(1_000)));
@@ -379,10 +379,10 @@ mod tests {
         let manager = node(&Arc::default(), Some(storage));
         manager.advertise(([127, 0, 0, 1], 1).into());
         greet(manager.clone(), &from(&manager, 3), None, &mut None).expect("it may stay");
-        manager.forget_deletes();
+        manager.collect_tombstones();
         assert!(!saved.load(Ordering::Relaxed));
         has_room.store(true, Ordering::Relaxed);
-        manager.forget_deletes();
+        manager.collect_tombstones();
         assert!(saved.load(Ordering::Relaxed));
     }
 
@@ -400,7 +400,7 @@ mod tests {
         manager.advertise(([127, 0, 0, 1], 1).into());
         for _ in 0..100 {
             now_ms.fetch_add(1_000, Ordering::Relaxed);
-            manager.forget_deletes();
+            manager.collect_tombstones();
         }
         assert!(!manager.keeps_tombstones());
         let socket = Some(Arc::new(NoSocket) as _);
@@ -450,7 +450,7 @@ mod tests {
         merge(&manager, &record(b"k", 90_000, None));
         manager.forget("0000000000000003").expect("it is known");
         now_ms.fetch_add(2_000, Ordering::Relaxed);
-        manager.forget_deletes();
+        manager.collect_tombstones();
         // Node 4 has met node 3 while this node could reach neither.
         greet(manager.clone(), &from(&manager, 4), None, &mut None).expect("it may stay");
         merge(&manager, &record(b"k", 80_000, Some(b"old")));
@@ -491,7 +491,7 @@ mod tests {
         drop(place);
         for _ in 0..2 {
             now_ms.fetch_add(2_000, Ordering::Relaxed);
-            manager.forget_deletes();
+            manager.collect_tombstones();
         }
         assert!(lock(&manager.members).is_alone() && manager.removal().is_some());
     }

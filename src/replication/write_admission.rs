@@ -70,7 +70,7 @@ impl ReplicationManager {
     }
 
     /// Updates whether writes must be admitted.
-    pub(super) fn update_standing(&self) {
+    pub(super) fn update_admission(&self) {
         self.is_young.store(self.is_young(), Ordering::Relaxed);
         // Again if another thread has learned more meanwhile, and stored it before.
         loop {

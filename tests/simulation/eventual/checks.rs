@@ -149,7 +149,7 @@ impl Cluster {
         for key in KEYS.iter().filter(|_| manager.expires_values()) {
             store.expire(key.as_bytes(), now_ms, || manager.keeps_tombstones());
         }
-        manager.forget_deletes();
+        manager.collect_tombstones();
         self.note_dropped(index, before);
     }
 
