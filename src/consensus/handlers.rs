@@ -13,7 +13,7 @@ use super::core::snapshot_transfer::State;
 use crate::command::operation::Answer;
 use crate::error::{Error, Result};
 use crate::locks::lock;
-use crate::peers::hello::other_way;
+use crate::peers::hello::other_mode;
 use crate::peers::inbound::Greeted;
 use crate::peers::requests::PeerRequest;
 use crate::store::KeyValueStore;
@@ -33,7 +33,7 @@ impl Consensus {
         let (name, numbers, body) = match request {
             PeerRequest::Agree { name, numbers, body } => (name, numbers, body.unwrap_or_default()),
             PeerRequest::Merge(records) => ("MERGE", Vec::new(), records),
-            _ => return Err(other_way()),
+            _ => return Err(other_mode()),
         };
         let numbers = match name {
             "APPEND" => self.append(from, AppendRequest::decode(all(numbers)?, &body)?)?.to_vec(),
@@ -47,7 +47,7 @@ impl Consensus {
                 let proposals = if takes_writes() { &body[..] } else { &[] };
                 return self.forwarded(from, name == "REMOVE", all(numbers)?, proposals);
             }
-            _ => return Err(other_way()),
+            _ => return Err(other_mode()),
         };
         // Rule 1. The reply may carry a later term than the request, or a vote.
         self.save_term()?;

@@ -88,10 +88,10 @@ impl Acceptor for Consensus {
             Verdict::OtherCluster if !from.is_for(self.id()) && self.is_alone_and_empty() => {
                 self.why_missed().into_iter().for_each(|why| self.retire(why));
             }
-            Verdict::Member | Verdict::Stranger if self.retired.get().is_some() => {
+            Verdict::Member | Verdict::Misdirected if self.retired.get().is_some() => {
                 return Err(Error::refused("this node serves nobody any more; its log says why"));
             }
-            Verdict::Member | Verdict::Stranger if is_member => {
+            Verdict::Member | Verdict::Misdirected if is_member => {
                 lock(&self.member_list).learn(from.node_id, &from.address, true, true)?;
                 // The dialer can be reached again, so the link to it need not back off any longer.
                 self.link_to(from.node_id).iter().for_each(|link| link.wake());

@@ -537,7 +537,7 @@ mod tests {
         for (other, verdict) in [
             (
                 Introduction { is_raft: true, cluster: "d".into(), ..member.clone() },
-                Verdict::OtherWay,
+                Verdict::OtherMode,
             ),
             (Introduction { cluster: "d".into(), ..member.clone() }, Verdict::OtherName),
             (Introduction { node_id: 1, run_id: 1, ..member.clone() }, Verdict::Itself),
@@ -556,7 +556,7 @@ mod tests {
             // Or one that has also removed a node that this one knows.
             (Introduction { node_id: 3, bans: vec![1, 2], ..member.clone() }, Verdict::RemovedHere),
             (Introduction { node_id: 3, ..member.clone() }, Verdict::Member),
-            (Introduction { node_id: 3, call: Call::For(4), ..member }, Verdict::Stranger),
+            (Introduction { node_id: 3, call: Call::For(4), ..member }, Verdict::Misdirected),
         ] {
             assert_eq!(judge(&*node, &own, &other), verdict, "{other:?}");
         }

@@ -239,7 +239,7 @@ fn word_of(id: Option<u64>) -> String {
 }
 
 /// The error for a node that replicates in the other way.
-pub fn other_way() -> Error {
+pub fn other_mode() -> Error {
     bad("one of the two nodes is raft, the other eventual, and they cannot be of one cluster; \
          start all nodes the same way")
 }

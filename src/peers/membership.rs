@@ -33,7 +33,7 @@
 //! [`Call`]: super::hello::Call
 
 use super::acceptor::Acceptor;
-use super::hello::{Call, Introduction, other_way};
+use super::hello::{Call, Introduction, other_mode};
 use crate::error::{Code, Error};
 use crate::limits::shown;
 use crate::locks::lock;
@@ -46,7 +46,7 @@ pub enum Verdict {
     /// It is this process itself.
     Itself,
     /// One is raft, the other eventual.
-    OtherWay,
+    OtherMode,
     /// It has another `--cluster`.
     OtherName,
     /// Two processes use copies of one directory.
@@ -62,7 +62,7 @@ pub enum Verdict {
     /// A member has removed this node, which stops.
     RemovedHere,
     /// The call was for another node.
-    Stranger,
+    Misdirected,
 }
 
 /// Judges a node that has called this one, or has answered its call.
@@ -78,7 +78,7 @@ pub fn judge(acceptor: &dyn Acceptor, own: &Introduction, other: &Introduction) 
     // Itself, or one that it has removed: these are of the cluster of this node.
     let is_known = other.bans.iter().chain([&other.node_id]).any(|id| list.find(*id).is_some());
     let table = [
-        (own.is_raft != other.is_raft, Verdict::OtherWay),
+        (own.is_raft != other.is_raft, Verdict::OtherMode),
         (own.cluster != other.cluster, Verdict::OtherName),
         (has_own_id && other.run_id == own.run_id, Verdict::Itself),
         (other.call == Call::Copy, Verdict::CopiedHere),
@@ -89,7 +89,7 @@ pub fn judge(acceptor: &dyn Acceptor, own: &Introduction, other: &Introduction) 
         (is_banned(&other.node_id) || names_banned, Verdict::Removed),
         (has_removed_this && is_known, Verdict::RemovedHere),
         (!other_runs.is_empty(), Verdict::Ask),
-        (!other.is_for(own.node_id), Verdict::Stranger),
+        (!other.is_for(own.node_id), Verdict::Misdirected),
     ];
     let first = table.into_iter().find(|(applies, _)| *applies);
     first.map_or(Verdict::Member, |(_, verdict)| verdict)
@@ -112,7 +112,7 @@ pub const REMOVED: &str = "this id was removed from the cluster by PEER FORGET, 
 pub fn reason(verdict: Verdict, own: &Introduction, other: &Introduction) -> Error {
     let (id, address) = (other.node_id, shown(&other.address));
     match verdict {
-        Verdict::OtherWay => other_way(),
+        Verdict::OtherMode => other_mode(),
         Verdict::OtherName => Error::refused(format!(
             "the node at {address} is of cluster '{}', and the node at {} of '{}'; if they belong \
              together, start both with the same --cluster",

@@ -68,7 +68,7 @@ impl Acceptor for ReplicationManager {
             (verdict, _) if verdict != Verdict::RemovedHere && members.is_removed() => {
                 return Err(Error::refused_as(Code::ClusterDown, REMOVED));
             }
-            (Verdict::Member, _) | (Verdict::Stranger, Some(_)) => {}
+            (Verdict::Member, _) | (Verdict::Misdirected, Some(_)) => {}
             (Verdict::RemovedHere, _) => {
                 let own = members.identity.node_id;
                 let is_news = members.bans.insert(own);

@@ -221,7 +221,7 @@ impl ReplicationManager {
         };
         runs.push(own);
         let is_strange = |run: &(u64, u64)| !runs.contains(run);
-        if rule != Rule::StrangersMaySend && self.inbound.runs().iter().any(is_strange) {
+        if rule != Rule::NonMembersMaySend && self.inbound.runs().iter().any(is_strange) {
             return (0, BTreeMap::new());
         }
         (set_of(runs), holders)

@@ -16,7 +16,7 @@ use crate::node::replicator::{Context, DataSession, Replicator, Status};
 use crate::node::statistics::{Statistic, both, counter, info, named};
 use crate::node::{Node, PeerStatus, wall_clock_ms};
 use crate::peers::acceptor::Acceptor;
-use crate::peers::hello::other_way;
+use crate::peers::hello::other_mode;
 use crate::peers::inbound::Greeted;
 use crate::peers::requests::PeerRequest;
 use crate::replication::link::FULL_DISK;
@@ -128,7 +128,7 @@ impl Replicator for Eventual {
                 node.show_to_peer(0..SHARDS, context.marks)?;
                 return Ok(numbers.into_iter().collect());
             }
-            _ => return Err(other_way()),
+            _ => return Err(other_mode()),
         };
         peer.while_current(|| {
             let writable = node.check_writable(|| false);

@@ -215,7 +215,7 @@ impl Cluster {
         manager.set_rule(match self.bug {
             Bug::TombstoneDroppedWhenAllHoldIt => Rule::HeldIsEnough,
             Bug::NoComparisonOfANewSet => Rule::NoComparison,
-            Bug::FormerMembersMaySend => Rule::StrangersMaySend,
+            Bug::FormerMembersMaySend => Rule::NonMembersMaySend,
             _ => Rule::Whole,
         });
         manager.advertise(([127, 0, 0, 1], 1).into());
