@@ -63,7 +63,7 @@ pub fn write(
     replace(files, SEGMENTS, &with_checksum(text))
 }
 
-/// Reads the file. Returns an empty listed if it is missing or damaged.
+/// Reads the file. Returns an empty manifest if it is missing or damaged.
 pub fn read(files: &dyn FileLayer) -> io::Result<Manifest> {
     let Some(text) = read_text(files, SEGMENTS)? else {
         return Ok(Manifest::default());

@@ -18,11 +18,11 @@
 //!   `server::connection` limits each of them to 10 s, 16 KiB a request and 64 KiB in all. A
 //!   server without a password trusts everybody who can connect, so by default it listens on
 //!   loopback only.
-//! - Wrong passwords are counted and delayed ([`Attempts`]).
+//! - Wrong passwords are counted and delayed ([`PasswordRate`]).
 //! - A request of a few bytes can have a reply of hundreds of megabytes. So the server counts the
 //!   replies that clients do not take at once, and those longer than [`LARGE_BYTES`]. When all
 //!   connections together hold more than `--reply-memory`, the one that holds most is closed.
-//!   Places of unauthenticated clients and bytes of replies are both [`Shares`] of a limit.
+//!   Places of unauthenticated clients and bytes of replies each have a [`Quota`].
 //! - Text from others is escaped and cut ([`shown`], [`sentence`]) before it is logged or shown.
 //!   Messages that others can cause are limited to one line of log a second
 //!   ([`crate::log_limiter`]).
@@ -43,8 +43,8 @@ mod quotas;
 use std::sync::Arc;
 
 pub use escape::{sentence, shown};
-pub use password_rate::Attempts;
-pub use quotas::{Share, Shares};
+pub use password_rate::PasswordRate;
+pub use quotas::{Quota, Share};
 
 /// Compares without stopping at the first difference, so that the time taken does not reveal how
 /// much of a guess is right.
@@ -69,13 +69,13 @@ const RESTRICTED_MAX: u64 = 8;
 #[derive(Debug)]
 pub struct ClientLimits {
     /// Connections that have not given the password. Each takes one place.
-    pub unauthenticated: Arc<Shares>,
+    pub unauthenticated: Arc<Quota>,
     /// Connections beyond `--max-connections`. Each takes one place.
-    pub restricted: Arc<Shares>,
+    pub restricted: Arc<Quota>,
     /// Wrong passwords, by address.
-    pub attempts: Attempts,
+    pub password_rate: PasswordRate,
     /// Bytes of replies that clients have not read yet.
-    pub replies: Arc<Shares>,
+    pub replies: Arc<Quota>,
 }
 
 impl ClientLimits {
@@ -84,17 +84,17 @@ impl ClientLimits {
         let unauthenticated_max = (connections_max as u64 / 2).max(1);
         let replies_max = if reply_memory_bytes == 0 { u64::MAX } else { reply_memory_bytes };
         ClientLimits {
-            unauthenticated: Shares::new(
+            unauthenticated: Quota::new(
                 unauthenticated_max,
                 "closed the oldest connection without a password, since others hold all places for \
                  such",
             ),
-            restricted: Shares::new(
+            restricted: Quota::new(
                 RESTRICTED_MAX,
                 "clients have all places (--max-connections): closed the oldest further connection",
             ),
-            attempts: Attempts::default(),
-            replies: Shares::new(
+            password_rate: PasswordRate::default(),
+            replies: Quota::new(
                 replies_max,
                 "closed the connection that held most of the replies not yet taken \
                  (--reply-memory)",

@@ -34,7 +34,7 @@ const PASSWORDS_MAX: usize = 256;
 
 /// The addresses that gave wrong passwords lately.
 #[derive(Debug)]
-pub struct Attempts {
+pub struct PasswordRate {
     /// Until when the tries of each address have taken its time.
     taken_until: Mutex<HashMap<IpAddr, Instant>>,
     /// Hashes of the newest wrong passwords, with a key that only this process knows.
@@ -47,15 +47,15 @@ pub struct Attempts {
     pub delayed: AtomicU64,
 }
 
-impl Default for Attempts {
+impl Default for PasswordRate {
     fn default() -> Self {
         let lines = LogLimiter::new(1, LINE_PAUSE);
         let (taken_until, wrong, hasher, failed, delayed) = Default::default();
-        Attempts { taken_until, wrong, hasher, lines, failed, delayed }
+        PasswordRate { taken_until, wrong, hasher, lines, failed, delayed }
     }
 }
 
-impl Attempts {
+impl PasswordRate {
     /// Takes a turn for a try from `address`, and returns how long the try must wait. `None`
     /// refuses it, because too many tries are waiting already.
     pub fn turn(&self, address: IpAddr, password: &[u8]) -> Option<Duration> {
@@ -139,40 +139,44 @@ mod tests {
 
     #[test]
     fn after_the_third_failure_there_is_one_try_a_second() {
-        let (attempts, start) = (Attempts::default(), Instant::now());
+        let (password_rate, start) = (PasswordRate::default(), Instant::now());
         let after = |seconds| Some(Duration::from_secs(seconds));
         let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(attempts.turn_at(address(1), start), after(0));
-        attempts.failed_at(address(1), start);
-        let turns: Vec<_> = (0..7).map(|_| attempts.turn_at(address(1), start)).collect();
+        assert_eq!(password_rate.turn_at(address(1), start), after(0));
+        password_rate.failed_at(address(1), start);
+        let turns: Vec<_> = (0..7).map(|_| password_rate.turn_at(address(1), start)).collect();
         assert_eq!(turns, [after(0), after(0), after(1), after(2), after(3), None, None]);
-        assert_eq!(attempts.turn_at(address(2), start), after(0), "others are free");
-        assert_eq!(attempts.turn_at(address(1), at(4_000)), after(0));
-        assert_eq!(attempts.turn_at(address(1), at(4_000)), after(1));
-        attempts.succeeded(address(1));
-        assert_eq!(attempts.turn_at(address(1), at(4_000)), after(0), "a right password forgives");
+        assert_eq!(password_rate.turn_at(address(2), start), after(0), "others are free");
+        assert_eq!(password_rate.turn_at(address(1), at(4_000)), after(0));
+        assert_eq!(password_rate.turn_at(address(1), at(4_000)), after(1));
+        password_rate.succeeded(address(1));
+        assert_eq!(
+            password_rate.turn_at(address(1), at(4_000)),
+            after(0),
+            "a right password forgives"
+        );
     }
 
     #[test]
     fn a_wrong_password_that_comes_again_takes_no_turn() {
-        let attempts = Attempts::default();
-        (0..100).for_each(|_| attempts.failed(address(1), b"old"));
+        let password_rate = PasswordRate::default();
+        (0..100).for_each(|_| password_rate.failed(address(1), b"old"));
         for _ in 0..100 {
-            assert_eq!(attempts.turn(address(1), b"old"), Some(Duration::ZERO));
+            assert_eq!(password_rate.turn(address(1), b"old"), Some(Duration::ZERO));
         }
-        (0..PASSWORDS_MAX).for_each(|number| attempts.failed(address(2), &[number as u8, 1]));
-        (0..3).for_each(|_| _ = attempts.turn(address(1), b"old"));
-        assert_ne!(attempts.turn(address(1), b"old"), Some(Duration::ZERO), "only the newest");
+        (0..PASSWORDS_MAX).for_each(|number| password_rate.failed(address(2), &[number as u8, 1]));
+        (0..3).for_each(|_| _ = password_rate.turn(address(1), b"old"));
+        assert_ne!(password_rate.turn(address(1), b"old"), Some(Duration::ZERO), "only the newest");
     }
 
     #[test]
     fn the_table_is_bounded_and_forgets_who_has_waited() {
-        let (attempts, start) = (Attempts::default(), Instant::now());
+        let (password_rate, start) = (PasswordRate::default(), Instant::now());
         let all = || 0..ADDRESSES_MAX as u32 + 100;
-        all().for_each(|number| attempts.failed_at(address(number), start));
-        assert_eq!(lock(&attempts.taken_until).len(), ADDRESSES_MAX);
-        attempts.failed_at(address(u32::MAX), start + PAUSE);
-        assert_eq!(lock(&attempts.taken_until).len(), 1);
+        all().for_each(|number| password_rate.failed_at(address(number), start));
+        assert_eq!(lock(&password_rate.taken_until).len(), ADDRESSES_MAX);
+        password_rate.failed_at(address(u32::MAX), start + PAUSE);
+        assert_eq!(lock(&password_rate.taken_until).len(), 1);
     }
 
     #[test]

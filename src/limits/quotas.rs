@@ -19,10 +19,10 @@ use crate::metrics;
 
 /// The shares of all connections.
 ///
-/// Invariants: `the_oldest_stranger_makes_room` and `who_holds_most_is_closed`: after each call the
-/// sum is at most `max`.
+/// Invariants: `the_oldest_unauthenticated_client_makes_room` and `who_holds_most_is_closed`: after
+/// each call the sum is at most `max`.
 #[derive(Debug)]
-pub struct Shares {
+pub struct Quota {
     max: u64,
     /// Logged when a connection is closed.
     message: &'static str,
@@ -44,15 +44,15 @@ struct ShareHolder {
 #[derive(Debug)]
 pub struct Share {
     number: u64,
-    shares: Arc<Shares>,
+    quota: Arc<Quota>,
     /// When the connection got its share.
     pub since: Instant,
 }
 
-impl Shares {
+impl Quota {
     pub(super) fn new(max: u64, message: &'static str) -> Arc<Self> {
         let (connections, next_number, lines, closed) = Default::default();
-        Arc::new(Shares { max, message, connections, next_number, lines, closed })
+        Arc::new(Quota { max, message, connections, next_number, lines, closed })
     }
 
     /// The sum of all shares.
@@ -65,7 +65,7 @@ impl Shares {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let holder = ShareHolder { share: 0, socket: Arc::clone(socket) };
         lock(&self.connections).insert(number, holder);
-        let entered = Share { number, shares: Arc::clone(self), since: Instant::now() };
+        let entered = Share { number, quota: Arc::clone(self), since: Instant::now() };
         entered.set(share);
         entered
     }
@@ -103,21 +103,21 @@ impl Share {
     /// Changes the connection's share. Returns `false` if the connection was chosen to be closed,
     /// now or earlier.
     pub fn set(&self, share: u64) -> bool {
-        let all = &mut *lock(&self.shares.connections);
+        let all = &mut *lock(&self.quota.connections);
         all.get_mut(&self.number).into_iter().for_each(|it| it.share = share);
-        while sum_of(all) > self.shares.max && self.shares.close(all, Some(self.number)) {}
+        while sum_of(all) > self.quota.max && self.quota.close(all, Some(self.number)) {}
         all.contains_key(&self.number)
     }
 
     /// Whether the connection was closed.
     pub fn was_closed(&self) -> bool {
-        !lock(&self.shares.connections).contains_key(&self.number)
+        !lock(&self.quota.connections).contains_key(&self.number)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        lock(&self.shares.connections).remove(&self.number);
+        lock(&self.quota.connections).remove(&self.number);
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn the_oldest_stranger_makes_room() {
+    fn the_oldest_unauthenticated_client_makes_room() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = || {
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -40,7 +40,7 @@ const COLUMNS = [
 ];
 
 function showFigures() {
-  const [head, body] = [at("figures").tHead, at("figures").tBodies[0]];
+  const [head, body] = [at("metrics").tHead, at("metrics").tBodies[0]];
   if (!head.firstChild) {
     const row = make(head, "tr");
     for (const [name] of [["Node"], ...COLUMNS]) make(row, "th", { scope: "col" }, name);
