@@ -60,7 +60,7 @@ impl Consensus {
         let outcome = self.with(|replica| {
             replica.begin_handling();
             // Two clusters may have let a new node in. It is of the one whose leader came first.
-            let of_leader = from.introduction().cluster_id;
+            let of_leader = from.entry.introduction.cluster_id;
             let first = || of_leader.map(|id| *self.joining.get_or_init(|| id));
             if replica.members().joined().or_else(first) != of_leader {
                 return Err(Error::refused(
@@ -93,7 +93,7 @@ impl Consensus {
     fn vote(&self, from: &Greeted, request: VoteRequest) -> Result<[u64; 2]> {
         let reply = self.with(|replica| replica.handle_vote(from.id(), &request))?;
         if reply.is_granted && !request.is_trial {
-            info!("votes for {} in term {}", from.introduction().address, reply.term);
+            info!("votes for {} in term {}", from.entry.introduction.address, reply.term);
         }
         Ok(reply.numbers())
     }

@@ -85,7 +85,7 @@ impl Acceptor for Consensus {
         match verdict {
             Verdict::RemovedHere => self.retire(REMOVED.into()),
             // If clients have written to this node, it goes on serving, and is not ready.
-            Verdict::OtherCluster if !from.is_for(self.id()) && self.is_alone_and_empty() => {
+            Verdict::OtherCluster if !from.is_for(self.id) && self.is_alone_and_empty() => {
                 self.why_missed().into_iter().for_each(|why| self.retire(why));
             }
             Verdict::Member | Verdict::Misdirected if self.retired.get().is_some() => {
@@ -136,7 +136,7 @@ impl Consensus {
 
     /// Why this node may have lost its data. One that has joined a cluster was sent there.
     pub(super) fn why_missed(&self) -> Option<String> {
-        let has_founded = self.cluster_id() == Some(self.id());
+        let has_founded = self.cluster_id() == Some(self.id);
         lock(&self.member_list).why_missed().filter(|_| has_founded)
     }
 
@@ -167,7 +167,7 @@ impl Consensus {
         let has_writes = self.with(|replica| {
             replica.unapplied().iter().any(|entry| entry.changes().next().is_some())
         });
-        let is_alone = self.members().nodes.keys().eq([&self.id()]);
+        let is_alone = self.members().nodes.keys().eq([&self.id]);
         is_alone && !has_writes && self.store.size().keys == 0
     }
 
@@ -176,7 +176,7 @@ impl Consensus {
         if !self.leads() {
             return;
         }
-        let (members, own) = (self.members(), (self.id(), self.advertised_address()));
+        let (members, own) = (self.members(), (self.id, self.advertised_address()));
         let list = lock(&self.member_list).by_link.clone();
         let seen = list.into_values().filter_map(|it| Some((it.id?, it.addresses[0].clone())));
         let mut known = seen.filter(|(id, _)| self.is_reached(*id)).chain([own]);

@@ -17,7 +17,7 @@ use crate::locks::lock;
 use crate::log_limiter::LogLimiter;
 use crate::metrics;
 
-/// The shares of all connections.
+/// A limit, and the share that each connection has of it.
 ///
 /// Invariants: `the_oldest_unauthenticated_client_makes_room` and `who_holds_most_is_closed`: after
 /// each call the sum is at most `max`.

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 
 use super::conversation::Target;
-use super::hello::{Call, Introduction, MEMBERS_MAX};
+use super::hello::{Call, Introduction};
 use super::identity::Identity;
 use super::inbound::Inbound;
 use super::member::Member;
@@ -12,6 +12,7 @@ use super::member_list::MemberList;
 use super::membership::{REMOVED, Verdict};
 use super::status::{PeerHandle, PeerState};
 use crate::clock::Clock;
+use crate::config::MEMBERS_MAX;
 use crate::error::{Error, Result};
 use crate::locks::lock;
 

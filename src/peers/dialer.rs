@@ -52,7 +52,8 @@ pub struct Dialer<C> {
     /// The conversation with the peer.
     pub conversation: C,
     acceptor: Arc<dyn Acceptor>,
-    peer: Arc<PeerHandle>,
+    /// The state of the peer that is shared with other threads.
+    pub peer: Arc<PeerHandle>,
     stage: Stage,
     /// Selects the address that is tried next.
     attempt: usize,
@@ -100,11 +101,6 @@ impl<C: Conversation> Dialer<C> {
             asked_ms: None,
             jumps: 0,
         }
-    }
-
-    /// The state of the peer that is shared with other threads.
-    pub fn peer(&self) -> &Arc<PeerHandle> {
-        &self.peer
     }
 
     /// Whether the driver is connecting, or is connected. If not, it closes its socket.
@@ -488,11 +484,11 @@ mod tests {
         let replies = vec![PeerReply::Bytes("9.9.9".into()), PeerReply::Error("unknown".into())];
         dialer.take(now_ms, &questions(), replies);
         assert_eq!(
-            dialer.peer().status(None, clock::of_this_process()).version.as_deref(),
+            dialer.peer.status(None, clock::of_this_process()).version.as_deref(),
             Some("9.9.9")
         );
         assert_eq!(dialer.next(now_ms), Step::Wait { until_ms: now_ms + TIME_INTERVAL_MS });
-        assert!(dialer.is_connected() && dialer.peer().state() == PeerState::Live);
+        assert!(dialer.is_connected() && dialer.peer.state() == PeerState::Live);
         now_ms += CONVERSATION_MIN_MS + 1;
         dialer.broken(now_ms, unreachable());
         assert!(!dialer.is_connected());
@@ -572,7 +568,7 @@ mod tests {
             let (node, mut place) = (node_and_caller().0, None);
             *lock(&node.meanwhile) = meanwhile;
             let _ = greet(node, &peer(), Some(Arc::new(NoSocket)), &mut place);
-            let sends = |place: Greeted| place.check_current().is_ok() && !place.is_leaving();
+            let sends = |place: Greeted| place.check_current().is_ok() && !place.entry.is_leaving;
             assert!(!place.is_some_and(sends));
         }
     }
@@ -584,7 +580,7 @@ mod tests {
         *lock(&node.target) = Target::Cut;
         dialer.woken(10);
         assert!(!dialer.is_connected());
-        assert_eq!(dialer.peer().state(), PeerState::Partitioned);
+        assert_eq!(dialer.peer.state(), PeerState::Partitioned);
         assert!(matches!(dialer.next(10), Step::Wait { .. }));
         assert!(matches!(dialer.next(10_000), Step::Wait { .. }), "it is still cut");
         *lock(&node.target) = Target::Gone;

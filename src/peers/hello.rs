@@ -17,7 +17,7 @@
 use crate::addresses::{parse_cluster, parse_host_port, parse_id};
 use crate::command::Words;
 use crate::command::operation::Answer;
-use crate::config::BANS_MAX;
+use crate::config::{BANS_MAX, MEMBERS_MAX};
 use crate::error::{Error, Result};
 use crate::limits::shown;
 use crate::protocol::resp::response::Response;
@@ -37,8 +37,6 @@ pub const SEEKS_DATA: u64 = 0;
 const ANYONE: &str = "anyone";
 /// The word for [`Call::Copy`].
 const COPY: &str = "copy";
-/// Most members in an answer: as many as a node can have links.
-pub const MEMBERS_MAX: usize = 64;
 /// Most bytes of a HELLO, and of its answer.
 pub const HELLO_BYTES_MAX: usize = 1024 * 1024;
 

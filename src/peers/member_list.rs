@@ -26,7 +26,7 @@
 //! can make it connect elsewhere. With `--insecure`, every node is trusted. `PEER FORGET` frees a
 //! place.
 //!
-//! [`MEMBERS_MAX`]: super::hello::MEMBERS_MAX
+//! [`MEMBERS_MAX`]: crate::config::MEMBERS_MAX
 
 use std::collections::{BTreeMap, BTreeSet};
 

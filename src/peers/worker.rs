@@ -22,7 +22,7 @@ pub fn start<C: Conversation + Send + 'static>(
     configuration: &Configuration,
     now_ms: impl Fn() -> u64 + Send + 'static,
 ) -> io::Result<()> {
-    let (name, configuration) = (format!("link-{}", dialer.peer().number), configuration.clone());
+    let (name, configuration) = (format!("link-{}", dialer.peer.number), configuration.clone());
     spawn(&name, move || run(dialer, &configuration, now_ms))
 }
 
@@ -31,7 +31,7 @@ fn run<C: Conversation>(
     configuration: &Configuration,
     now_ms: impl Fn() -> u64,
 ) {
-    let (peer, mut wire) = (Arc::clone(dialer.peer()), None::<Wire>);
+    let (peer, mut wire) = (Arc::clone(&dialer.peer), None::<Wire>);
     loop {
         let step = dialer.next(now_ms());
         if !dialer.is_connected() {

@@ -81,10 +81,10 @@ impl ReplicationManager {
             Ok(done) => metrics::add(&self.counters.records_merged, done.merged),
             Err(why @ Error::Refused(_)) => {
                 metrics::add(&self.counters.records_refused, 1);
-                self.inbound.refused.note(&from.introduction().address, &why.to_string());
+                self.inbound.refused.note(&from.entry.introduction.address, &why.to_string());
                 // What this node refuses is not missing here, if that is not everything.
                 if !self.lacks_data() {
-                    self.note_given(from.id(), from.introduction().run_id);
+                    self.note_given(from.id(), from.entry.introduction.run_id);
                 }
             }
             Err(_) => {}

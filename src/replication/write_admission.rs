@@ -137,7 +137,7 @@ impl ReplicationManager {
     /// Merges the records of a peer. Those of a removed one are taken as long as all tombstones are
     /// here that show what was deleted since.
     pub fn take_from<T>(&self, peer: &Greeted, merge: impl FnOnce() -> Result<T>) -> Result<T> {
-        if !peer.is_leaving() {
+        if !peer.entry.is_leaving {
             return merge();
         }
         // While the lock is held, no tombstone is dropped that these records do not meet.

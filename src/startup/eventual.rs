@@ -104,7 +104,7 @@ impl Replicator for Eventual {
                 "this node has the peer {}, so it refuses counters, locks and WATCH: two \
                  nodes could each execute one at the same time; to have them, start all nodes \
                  with --raft",
-                peer.introduction().address
+                peer.entry.introduction.address
             );
         });
         Ok(&self.0.store)

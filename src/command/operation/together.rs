@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::hasher::Secrets;
 
 /// Most bytes of the records that operations change together, and of their answers: one value of
-/// the largest size, and as much again for small ones as a frame of the log has room for.
+/// the largest size with its key. It is also the longest payload of an entry of Raft's log.
 pub const TOGETHER_BYTES_MAX: usize = 64 * 1024 * 1024 + 64 * 1024 + 1024;
 /// Most operations and watched keys that are carried out together.
 pub const TOGETHER_MAX: usize = (1 << 20) - 2;

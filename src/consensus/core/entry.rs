@@ -23,6 +23,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::members::Members;
+use crate::command::operation::together::{TOGETHER_BYTES_MAX, TOGETHER_MAX};
 use crate::error::{Error, Result};
 use crate::numbers::{u32_at, u64_at};
 use crate::store::record::{HEADER_BYTES, Record, successive};
@@ -32,10 +33,7 @@ use crate::store::version::Version;
 pub const ENTRY_HEADER_BYTES: usize = 21;
 /// How many low bits of a version's time hold the number of the record in its entry.
 pub const RECORD_BITS: u32 = 20;
-/// Most records in one entry: their numbers must fit into `RECORD_BITS`.
-pub const RECORDS_MAX: u64 = (1 << RECORD_BITS) - 2;
-/// Longest payload: one record with the longest value fits.
-pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024 + 64 * 1024 + 1024;
+const _: () = assert!(TOGETHER_MAX < 1 << RECORD_BITS);
 
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +95,7 @@ impl Entry {
             return Err(bad("shorter than its header"));
         }
         let len = u32_at(bytes, 17) as usize;
-        if len > PAYLOAD_BYTES_MAX {
+        if len > TOGETHER_BYTES_MAX {
             return Err(bad("length out of range"));
         }
         let end = ENTRY_HEADER_BYTES + len;

@@ -13,11 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::addresses::parse_host_port;
-use crate::config::BANS_MAX;
+use crate::config::{BANS_MAX, MEMBERS_MAX};
 use crate::error::{Error, Result};
 
-/// Maximum number of members. Every node has a thread and a connection for each other member.
-pub const MEMBERS_MAX: usize = 64;
 /// Maximum length of the text in bytes: room for all members and removed ids, with long addresses.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 

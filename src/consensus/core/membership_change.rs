@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::entry::{Payload, RECORD_BITS};
 use super::log::EntryId;
-use super::members::{MEMBERS_MAX, Members, RaftMember};
+use super::members::{Members, RaftMember};
 use super::replica::{FOUNDING_TERM, Ground, Replica};
-use crate::config::BANS_MAX;
+use crate::config::{BANS_MAX, MEMBERS_MAX};
 use crate::store::KeyValueStore;
 use crate::store::digest::SHARDS;
 

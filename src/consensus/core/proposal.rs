@@ -8,10 +8,7 @@
 //!            value_len u32, key, value
 //! ```
 
-use super::entry::{PAYLOAD_BYTES_MAX, RECORDS_MAX};
-use crate::command::operation::together::{
-    RECORD_OVERHEAD_BYTES, TOGETHER_BYTES_MAX, TOGETHER_MAX, check_together,
-};
+use crate::command::operation::together::{RECORD_OVERHEAD_BYTES, check_together};
 use crate::command::operation::{Action, Expiry, ExpiryCondition, Operation, Shape};
 use crate::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::error::{Error, Result};
@@ -69,8 +66,6 @@ fn len_of(Operation { key, action }: &Operation) -> usize {
     HEADER_BYTES + key.len() + value.len()
 }
 
-const _: () =
-    assert!(TOGETHER_BYTES_MAX == PAYLOAD_BYTES_MAX && TOGETHER_MAX as u64 == RECORDS_MAX);
 const _: () = assert!(HEADER_BYTES == 20 && RECORD_OVERHEAD_BYTES == record::HEADER_BYTES + 8);
 
 impl Proposal {

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::entry::{Entry, Payload, RECORD_BITS, RECORDS_MAX, version_of};
+use super::entry::{Entry, Payload, version_of};
 use super::log::EntryId;
 use super::membership_change::MemberChange;
 use super::messages::ForwardReply;
@@ -213,14 +213,12 @@ impl Replica {
     }
 }
 
-const _: () = assert!(RECORDS_MAX < 1 << RECORD_BITS);
-
 #[cfg(test)]
 mod tests {
-    use super::super::entry::PAYLOAD_BYTES_MAX;
     use super::super::members::Members;
     use super::super::replica::{Ground, LogRecord};
     use super::*;
+    use crate::command::operation::together::TOGETHER_BYTES_MAX;
     use crate::command::operation::{Action, Expiry, Operation, Shape};
     use crate::store::KeyValueStore;
     use crate::store::version::Version;
@@ -405,7 +403,7 @@ mod tests {
             let operations = vec![Operation::put(b"a", &long), Operation::put(b"b", &long[..len])];
             Request { operations, ..Request::default() }
         };
-        let mut lengths = (0..=PAYLOAD_BYTES_MAX - long.len()).rev();
+        let mut lengths = (0..=TOGETHER_BYTES_MAX - long.len()).rev();
         let longest = lengths.find(|len| request(*len).check_length().is_ok()).map(request);
         let (_, answer) = propose(&mut leader, &longest.expect("one fits"));
         assert_eq!(answer, Answer::List(Vec::new()));

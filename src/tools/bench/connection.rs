@@ -18,7 +18,7 @@ pub(super) struct LoadConnection {
     address: String,
     stream: TcpStream,
     /// How long the server may neither send nor take bytes.
-    silence_timeout: Duration,
+    timeout: Duration,
     /// When bytes were last sent or received.
     heard: Instant,
     /// Requests that wait to be sent.
@@ -31,19 +31,11 @@ pub(super) struct LoadConnection {
 
 impl LoadConnection {
     /// Takes over the connection of a client.
-    pub(super) fn new(client: Client, silence_timeout: Duration) -> Result<Self> {
+    pub(super) fn new(client: Client, timeout: Duration) -> Result<Self> {
         let (address, stream) = (client.address().into(), client.into_socket()?);
         stream.set_nonblocking(true)?;
         let (heard, requests, under_way, received) = (Instant::now(), Vec::new(), None, 0);
-        Ok(LoadConnection {
-            address,
-            stream,
-            silence_timeout,
-            heard,
-            requests,
-            under_way,
-            received,
-        })
+        Ok(LoadConnection { address, stream, timeout, heard, requests, under_way, received })
     }
 
     /// Sends all requests. Retries until the server has taken them.
@@ -68,10 +60,10 @@ impl LoadConnection {
     }
 
     fn check_silence(&self, what: &str) -> Result<()> {
-        if self.heard.elapsed() < self.silence_timeout {
+        if self.heard.elapsed() < self.timeout {
             return Ok(());
         }
-        let (address, seconds) = (&self.address, self.silence_timeout.as_secs());
+        let (address, seconds) = (&self.address, self.timeout.as_secs());
         Err(Error::Unreachable(format!("{address} {what} for {seconds} s")))
     }
 

@@ -171,7 +171,7 @@ impl Cluster {
         };
         act(self, &mut link, self.net.now_ms - self.nodes[index].began_ms);
         if let Some((connection, _)) = link.open.take_if(|_| !link.dialer.is_connected()) {
-            let is_refused = matches!(link.dialer.peer().state(), PeerState::Refused(_));
+            let is_refused = matches!(link.dialer.peer.state(), PeerState::Refused(_));
             self.net.count_if(Event::LinkRefused, is_refused);
             self.send(connection, Body::Closed);
         }
@@ -181,7 +181,7 @@ impl Cluster {
 
     /// What the thread `link-N` does between two sleeps.
     pub fn drive(&mut self, index: usize, number: u64) {
-        if self.nodes[index].links[&number].dialer.peer().woken.try_recv().is_ok() {
+        if self.nodes[index].links[&number].dialer.peer.woken.try_recv().is_ok() {
             self.with_link(index, number, |_, link, now_ms| link.dialer.woken(now_ms));
         }
         let mut has_ended = false;

@@ -243,7 +243,7 @@ impl Cluster {
     /// Whether a node serves clients: `Node::wait_until_serving`.
     pub fn serves(&self, index: usize) -> bool {
         let node = &self.nodes[index];
-        let has_tried_all = || node.links.values().all(|link| link.dialer.peer().tried.is_open());
+        let has_tried_all = || node.links.values().all(|link| link.dialer.peer.tried.is_open());
         node.is_up && (has_tried_all() || self.net.now_ms >= node.began_ms + 1_000)
     }
 
@@ -366,7 +366,7 @@ impl Node {
     /// Makes a link for each dialer that the manager has started.
     pub fn adopt_dialers(&mut self) {
         for dialer in self.new_dialers.try_iter() {
-            self.links.insert(dialer.peer().number, Link { dialer, open: None });
+            self.links.insert(dialer.peer.number, Link { dialer, open: None });
         }
     }
 
