@@ -49,9 +49,7 @@ impl<'p> Matcher<'p> {
                 t += 1;
                 continue;
             }
-            let Some((after_star, start)) = retry else {
-                return false;
-            };
+            let Some((after_star, start)) = retry else { return false };
             retry = Some((after_star, start + 1));
             (p, t) = (after_star, start + 1);
         }

@@ -277,9 +277,7 @@ fn conflict_of_storage(
 /// peers are the others, and it has a directory of its own. With `--raft` the first one has no
 /// peers, because it founds the cluster.
 fn become_one_of(configuration: &mut Configuration, chosen: Option<(u16, u16)>) {
-    let Some((count, port)) = chosen else {
-        return;
-    };
+    let Some((count, port)) = chosen else { return };
     let first = configuration.port;
     let others = (first..first.saturating_add(count)).filter(|other| *other != port);
     if !(configuration.raft.is_on && port == first) {

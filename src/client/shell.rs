@@ -42,9 +42,7 @@ pub fn run(client: &mut Client) -> Result<bool> {
         } else if input.fill_buf()?.starts_with(b"*") {
             return restore(client, &mut input);
         }
-        let Some(line) = read_line(&mut input)? else {
-            break;
-        };
+        let Some(line) = read_line(&mut input)? else { break };
         if interactive && line.len() >= TERMINAL_BYTES_MAX {
             complain(&format!(
                 "Error: a terminal hands over at most {TERMINAL_BYTES_MAX} bytes of a line, so \

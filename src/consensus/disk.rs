@@ -122,9 +122,7 @@ impl<'s> Recovery<'s> {
     /// [`crate::durability::Recipient::ReplicatedLog`].
     pub fn take(&self, batch: Option<&RecordBatch>) -> Result<()> {
         let mut found = lock(&self.found);
-        let Some(batch) = batch else {
-            return found.take_unmarked(self.store);
-        };
+        let Some(batch) = batch else { return found.take_unmarked(self.store) };
         let (name, mut bytes) = (batch.name, batch.records.as_slice());
         while !bytes.is_empty() {
             let content = bytes.get(RAFT_HEADER_BYTES..).unwrap_or_default();

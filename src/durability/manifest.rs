@@ -65,9 +65,7 @@ pub fn write(
 
 /// Reads the file. Returns an empty manifest if it is missing or damaged.
 pub fn read(files: &dyn FileLayer) -> io::Result<Manifest> {
-    let Some(text) = read_text(files, SEGMENTS)? else {
-        return Ok(Manifest::default());
-    };
+    let Some(text) = read_text(files, SEGMENTS)? else { return Ok(Manifest::default()) };
     let lines = &text[..text.rfind("crc32 ").unwrap_or(0)];
     if with_checksum(lines.into()) != text {
         warn!("the file {SEGMENTS} is damaged, so nobody notices whether others are missing");

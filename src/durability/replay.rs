@@ -62,9 +62,7 @@ pub fn read_segments(
         let (offset, synced, bad) = read_frames(files, segment, &mut take)?;
         // All lower segments were on the disk before the last log got its first frame.
         segment.synced = if is_last { synced } else { segment.len };
-        let Some(reason) = bad else {
-            continue;
-        };
+        let Some(reason) = bad else { continue };
         let (name, mut rest) = (segment.name, Vec::new());
         files.read(&name.to_string(), offset)?.0.read_to_end(&mut rest)?;
         let later = find_frames(&rest, offset, segment);

@@ -192,9 +192,7 @@ impl Introduction {
     /// Parses an answer: the ten words, the members, the bans.
     pub(super) fn from_response(response: &Response) -> Result<Introduction> {
         let nonsense = || Error::Corrupt("an introduction that makes no sense".into());
-        let Response::Array(parts) = response else {
-            return Err(nonsense());
-        };
+        let Response::Array(parts) = response else { return Err(nonsense()) };
         let lists: Option<Vec<_>> = parts.iter().map(strings).collect();
         let [words, members, bans] =
             <[_; 3]>::try_from(lists.ok_or_else(nonsense)?).map_err(|_| nonsense())?;

@@ -56,9 +56,7 @@ impl Pace {
     /// Adapts the limit to the time that the last batch took. Call this when nothing is under way:
     /// the batch has been acknowledged then.
     pub fn acknowledged(&mut self, now_ms: u64, bytes_max: usize) {
-        let Some((began_ms, bytes)) = self.under_way.take() else {
-            return;
-        };
+        let Some((began_ms, bytes)) = self.under_way.take() else { return };
         let took_ms = now_ms.saturating_sub(began_ms);
         let before = self.bytes.min(bytes_max);
         if took_ms > SLOW_MS {

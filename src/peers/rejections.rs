@@ -37,9 +37,7 @@ impl RefusedPeers {
             return;
         }
         // A refusal that may not be logged now is not remembered, so that a later one is logged.
-        let Some(left_out) = self.lines.admit() else {
-            return;
-        };
+        let Some(left_out) = self.lines.admit() else { return };
         if reasons.len() >= REMEMBERED_MAX {
             reasons.clear();
         }

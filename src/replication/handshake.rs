@@ -138,9 +138,7 @@ impl ReplicationManager {
 
     /// Stores members and bans if they have changed.
     pub(super) fn save_members(&self) -> Result<()> {
-        let Some(storage) = &self.storage else {
-            return Ok(());
-        };
+        let Some(storage) = &self.storage else { return Ok(()) };
         let mut stored = lock(&storage.stored);
         let now = lock(&self.members).stored();
         if *stored != now {

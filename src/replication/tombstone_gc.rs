@@ -263,9 +263,7 @@ impl ReplicationManager {
         asked: Asked,
         numbers: &[u64],
     ) -> Result<()> {
-        let [set, held, settled, dropped] = *numbers else {
-            return Ok(());
-        };
+        let [set, held, settled, dropped] = *numbers else { return Ok(()) };
         let claim = Claim { set, held, settled };
         lock(&self.stability).answered(link.peer.number, asked, claim);
         if is_new { self.drop_as_peer_did(dropped) } else { Ok(()) }

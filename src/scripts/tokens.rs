@@ -56,9 +56,7 @@ pub fn is_of_name(byte: &u8) -> bool {
 /// the bytes do not begin with such brackets.
 fn bracketed(bytes: &[u8]) -> Result<Option<(&[u8], &[u8])>> {
     let (level, behind) = split(bytes.strip_prefix(b"[").unwrap_or_default(), |byte| *byte == b'=');
-    let Some(inside) = behind.strip_prefix(b"[") else {
-        return Ok(None);
-    };
+    let Some(inside) = behind.strip_prefix(b"[") else { return Ok(None) };
     let end = [b"]", level, b"]"].concat();
     let len = inside.windows(end.len()).position(|window| window == end);
     let len = len.ok_or_else(|| Error::refused("a comment or a text without its end"))?;

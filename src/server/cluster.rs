@@ -147,9 +147,7 @@ fn seen_by(node: &Node, session: &Session) -> Vec<ShardOfSlots> {
     // The links to a seed and to a member may lead to the same node. A live one counts.
     nodes.sort_by_key(|it| (it.id, !it.is_live));
     nodes.dedup_by_key(|it| it.id);
-    let Some(raft) = status.leadership else {
-        return divided(&nodes, node.node_id);
-    };
+    let Some(raft) = status.leadership else { return divided(&nodes, node.node_id) };
     // A leader that was removed serves nothing.
     let is_there = |id: &u64| nodes.iter().any(|it| it.id == *id);
     let leader = raft.last_leader.filter(is_there).unwrap_or(node.node_id);

@@ -40,9 +40,7 @@ impl Replica {
     }
 
     fn count_votes(&mut self) {
-        let Role::Candidate(campaign) = &self.role else {
-            return;
-        };
+        let Role::Candidate(campaign) = &self.role else { return };
         if self.members().has_majority(|id| campaign.granted.contains(&id)) {
             if campaign.is_trial { self.campaign(false) } else { self.lead() }
         }
@@ -71,9 +69,7 @@ impl Replica {
     pub fn vote_request(&mut self, peer: u64) -> Option<VoteRequest> {
         let is_voter = self.members().is_voter(peer);
         let (term, last) = (self.term, self.log.last());
-        let Role::Candidate(campaign) = &mut self.role else {
-            return None;
-        };
+        let Role::Candidate(campaign) = &mut self.role else { return None };
         if !is_voter || !campaign.asked.insert(peer) {
             return None;
         }

@@ -328,9 +328,7 @@ mod tests {
     /// Checks that these bytes are an error, or requests that a client may make. Returns whether
     /// they are requests.
     fn check(bytes: &[u8]) -> bool {
-        let Ok(proposals) = decode(bytes) else {
-            return false;
-        };
+        let Ok(proposals) = decode(bytes) else { return false };
         assert!(proposals.iter().all(|requests| !requests.is_empty()));
         let mut operations = proposals.iter().flatten().flat_map(|request| &request.operations);
         assert!(operations.all(|it| !it.key.is_empty() || *it == Operation::FLUSH));

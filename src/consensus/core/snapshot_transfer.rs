@@ -208,9 +208,7 @@ impl Replica {
     /// Handles the answer of a peer to an exchange of a transfer. At the end of the transfer,
     /// `installed` is the last entry that the store of the peer includes.
     pub fn take_state(&mut self, peer: u64, installed: Option<EntryId>) {
-        let Some(progress) = self.leading.peers.get_mut(&peer) else {
-            return;
-        };
+        let Some(progress) = self.leading.peers.get_mut(&peer) else { return };
         (progress.is_in_flight, progress.answered_ms) = (false, Some(self.now_ms));
         if let Some(base) = installed {
             (progress.next_index, progress.needs) = (base.index + 1, Needs::Time);
@@ -287,9 +285,7 @@ impl Replica {
     /// holds a state from a leader, the log now begins at the base of that state, whose index is
     /// returned.
     pub fn published(&mut self) -> Option<u64> {
-        let Receiving::Snapshot { state, has_begun: true } = &self.receiving else {
-            return None;
-        };
+        let Receiving::Snapshot { state, has_begun: true } = &self.receiving else { return None };
         let index = state.base.index;
         self.log = Log::recovered(state.base, Vec::new());
         self.members_from = vec![(index, Arc::clone(&state.members))];

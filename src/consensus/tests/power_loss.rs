@@ -221,9 +221,7 @@ fn power_loss(policy: FsyncPolicy, faults: Faults, seeds: std::ops::Range<u64>) 
             let disk = ModelDisk::default();
             disk.set_faults(faults);
             disk.cut_power_after(cut);
-            let Ok(mut driver) = Driver::start(&disk, policy) else {
-                continue;
-            };
+            let Ok(mut driver) = Driver::start(&disk, policy) else { continue };
             let mut random = Random(seed);
             let mut steps = 0;
             while steps < 25 && driver.step(&mut random).is_ok() {

@@ -19,9 +19,7 @@ fn power_loss(
                 ..Faults::default()
             });
             disk.cut_power_after(cut);
-            let Ok(mut driver) = Driver::start(disk.clone(), policy, mistake) else {
-                continue;
-            };
+            let Ok(mut driver) = Driver::start(disk.clone(), policy, mistake) else { continue };
             let mut random = Random(seed);
             let mut steps = 0;
             while steps < 30 && driver.step(&mut random).is_ok() {

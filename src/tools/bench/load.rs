@@ -98,9 +98,7 @@ impl LoadRound<'_> {
 
     /// Reads the replies to a connection's requests. Returns whether all of them have arrived.
     fn finish(&self, connection: &mut LoadConnection) -> Result<bool> {
-        let Some((due, kind)) = connection.under_way else {
-            return Ok(true);
-        };
+        let Some((due, kind)) = connection.under_way else { return Ok(true) };
         let is_done = connection.receive(self.requests.replies(kind))?;
         if is_done {
             let latency = due.elapsed().as_nanos() as u64;
