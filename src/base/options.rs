@@ -290,7 +290,7 @@ fn become_one_of(configuration: &mut Configuration, chosen: Option<(u16, u16)>) 
 }
 
 /// Parses the port of a server: any except 0.
-fn parse_port_of_server(text: &str) -> std::result::Result<u16, String> {
+fn parse_port_of_server(text: &str) -> Result<u16, String> {
     let port = text.parse().ok().filter(|port| *port > 0);
     port.ok_or_else(|| {
         "not a port (1 to 65535); HOST and PORT come first, as in localhost 8080".into()

@@ -214,17 +214,12 @@ impl Recovered {
 
     /// Decides what to do with one segment. `snapshot` is the number of the newest snapshot, and
     /// `last` the newest segment with frames.
-    fn place(
-        &mut self,
-        found: &HeaderRead,
-        snapshot: u64,
-        last: Option<SegmentName>,
-    ) -> Result<()> {
-        let HeaderRead { name, len, header } = *found;
-        let is_own = found.is_of(self.directory.id);
+    fn place(&mut self, file: &HeaderRead, snapshot: u64, last: Option<SegmentName>) -> Result<()> {
+        let HeaderRead { name, len, header } = *file;
+        let is_own = file.is_of(self.directory.id);
         let reason = match header {
             // A crash may leave a new log without its header.
-            _ if found.is_empty() && (header.is_some() || last.is_none_or(|last| name > last)) => {
+            _ if file.is_empty() && (header.is_some() || last.is_none_or(|last| name > last)) => {
                 self.empty.push(name.to_string());
                 return Ok(());
             }

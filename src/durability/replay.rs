@@ -157,7 +157,7 @@ fn read_frame(
     left: u64,
     salt: u32,
     records: &mut Vec<u8>,
-) -> io::Result<std::result::Result<[u8; FRAME_HEADER_BYTES], &'static str>> {
+) -> io::Result<Result<[u8; FRAME_HEADER_BYTES], &'static str>> {
     let (mut header, start) = ([0; FRAME_HEADER_BYTES], records.len());
     if left < FRAME_HEADER_BYTES as u64 {
         return Ok(Err("cut short"));

@@ -26,6 +26,9 @@ use crate::store::{KeyValueStore, Size};
 /// A watched key, and its version when it was watched; `None` if it had no value.
 pub type WatchedKey = (Box<[u8]>, Option<Version>);
 
+/// The answers to a [`ChangeRequest`]; `None` if a watched key has changed, and nothing was done.
+pub type Answers = Option<Vec<Answer>>;
+
 /// Several changes of one client.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeRequest<'a> {
@@ -66,13 +69,8 @@ pub trait DataSession: Debug + Send {
     /// Changes a key, or with [`Operation::FLUSH`] all of them.
     fn change(&mut self, context: &mut Context, operation: &Operation) -> Result<Answer>;
 
-    /// Changes several keys. Returns the answers, if they are wanted; `None` if a watched key has
-    /// changed, and nothing was done.
-    fn change_all(
-        &mut self,
-        context: &mut Context,
-        request: &ChangeRequest,
-    ) -> Result<Option<Vec<Answer>>>;
+    /// Changes several keys. Returns the answers, if they are wanted.
+    fn change_all(&mut self, context: &mut Context, request: &ChangeRequest) -> Result<Answers>;
 
     /// `WATCH`: the current version of a key; `None` if it has no value.
     fn watch(&mut self, context: &mut Context, key: &[u8]) -> Result<Option<Version>>;

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 
 /// How this node identifies itself to others.
 #[derive(Clone, Debug)]
@@ -16,7 +16,7 @@ pub struct Identity {
     /// Whether the data survives a restart.
     pub is_durable: bool,
     /// The advertised `host:port`, or the reason why there is none.
-    pub address: std::result::Result<String, String>,
+    pub address: Result<String, String>,
 }
 
 impl Identity {
@@ -38,10 +38,7 @@ pub fn several_members(address: &str, ids: &[u64]) -> Error {
 }
 
 /// The address at which others reach a node that listens at `listening`: `wanted`, if it is set.
-pub fn advertised(
-    wanted: Option<&str>,
-    listening: SocketAddr,
-) -> std::result::Result<String, String> {
+pub fn advertised(wanted: Option<&str>, listening: SocketAddr) -> Result<String, String> {
     match wanted {
         Some(address) => Ok(address.into()),
         None if listening.ip().is_unspecified() => Err(format!(

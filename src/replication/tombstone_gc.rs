@@ -292,12 +292,7 @@ impl ReplicationManager {
 
     /// `PEER STABLE`: what this node knows. `has_tombstones` says whether the peer waits for it.
     /// The peer has dropped tombstones up to `dropped`.
-    pub fn claim_for_peer(
-        &self,
-        peer: u64,
-        has_tombstones: bool,
-        dropped: u64,
-    ) -> Result<[u64; 4]> {
+    pub fn claim_for_peer(&self, id: u64, has_tombstones: bool, dropped: u64) -> Result<[u64; 4]> {
         self.drop_as_peer_did(dropped)?;
         if has_tombstones {
             self.ask_for_a_while();
@@ -308,7 +303,7 @@ impl ReplicationManager {
         drop(members);
         // Before the peer knows it.
         self.save_members()?;
-        Ok([set, held, settled, lock(&self.stability).dropped_with(peer)])
+        Ok([set, held, settled, lock(&self.stability).dropped_with(id)])
     }
 }
 

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::metrics::read;
 use crate::node::commit_point::Marks;
 use crate::node::replicator::{
-    ChangeRequest, Context, DataSession, Leadership, Look, LookAll, Replicator, Status,
+    Answers, ChangeRequest, Context, DataSession, Leadership, Look, LookAll, Replicator, Status,
 };
 use crate::node::statistics::{Statistic, both, counter, info, metric};
 use crate::node::{Node, PeerStatus, wall_clock_ms};
@@ -130,11 +130,7 @@ impl DataSession for RaftSession {
         Ok(answers.into_iter().next().unwrap_or(Answer::Done))
     }
 
-    fn change_all(
-        &mut self,
-        context: &mut Context,
-        request: &ChangeRequest,
-    ) -> Result<Option<Vec<Answer>>> {
+    fn change_all(&mut self, context: &mut Context, request: &ChangeRequest) -> Result<Answers> {
         let watched = request.watched.unwrap_or_default();
         let proposed = Proposed {
             watched: watched.iter().map(|(key, version)| (&**key, *version)).collect(),

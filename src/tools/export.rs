@@ -72,7 +72,7 @@ struct Export<'o> {
 
 /// A value and when it expires in milliseconds since 1970 or [`NO_END`]; `None` if the key does not
 /// exist, or why the server does not show it.
-type Shown = std::result::Result<Option<(Vec<u8>, i64)>, String>;
+type Shown = Result<Option<(Vec<u8>, i64)>, String>;
 
 impl Export<'_> {
     /// Writes each database. Returns what is missing, and how to get it.
