@@ -69,11 +69,8 @@ impl Browser {
             "goog:chromeOptions": options,
             "goog:loggingPrefs": { "browser": "ALL" },
         });
-        let session = browser.request(
-            "POST",
-            "/session",
-            &json!({ "capabilities": { "alwaysMatch": always } }),
-        );
+        let capabilities = json!({ "capabilities": { "alwaysMatch": always } });
+        let session = browser.request("POST", "/session", &capabilities);
         browser.session = session["sessionId"].as_str().expect("a session").to_string();
         Some(browser)
     }
@@ -99,9 +96,15 @@ impl Browser {
         self.call("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
+    /// The value of a JavaScript expression.
+    pub fn eval(&self, expression: &str) -> Value {
+        self.run(&format!("return {expression}"))
+    }
+
+    /// Waits until a JavaScript expression is true.
     #[track_caller]
-    pub fn wait_for(&self, what: &str, script: &str) {
-        poll(what, || (self.run(script) == true).then_some(()));
+    pub fn wait_until(&self, condition: &str) {
+        poll(condition, || (self.eval(condition) == true).then_some(()));
     }
 
     /// The text of the first element that a selector finds; empty if there is none.
@@ -153,19 +156,29 @@ impl Browser {
         self.press("#put", "Stored.");
     }
 
+    /// Types a key, and presses the button that reads it.
+    pub fn get(&self, key: &str) {
+        self.type_into("#name", key);
+        self.click("#get");
+    }
+
+    /// Clicks the first key of the list, once it is this one.
+    #[track_caller]
+    pub fn pick_key(&self, shown: &str) {
+        self.wait_for_text("#keys button", shown);
+        self.click("#keys button");
+    }
+
     /// Waits until the form shows this value.
     #[track_caller]
     pub fn wait_for_value(&self, value: &str) {
-        self.wait_for(value, &format!("return at('value').value === '{value}'"));
+        self.wait_until(&format!("at('value').value === '{value}'"));
     }
 
     pub fn press_enter(&self, selector: &str) {
         let path = format!("/element/{}/value", self.element(selector));
-        assert_eq!(
-            self.call("POST", &path, &json!({ "text": "\u{e007}" })),
-            Value::Null,
-            "{selector}"
-        );
+        let pressed = self.call("POST", &path, &json!({ "text": "\u{e007}" }));
+        assert_eq!(pressed, Value::Null, "{selector}");
     }
 
     /// What the browser put into its console as an error: a status, or the message.

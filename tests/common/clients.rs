@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::{Server, clients_folder, have, repository, run, skip};
+use super::{Output, Server, clients_folder, have, repository, run, skip, words};
 
 pub const PASSWORD: &str = "correct horse";
 
@@ -13,7 +13,7 @@ pub const PHPREDIS: [&str; 3] = ["php", "-r", "exit(extension_loaded('redis') ? 
 
 /// A server that asks for [`PASSWORD`].
 pub fn server_with_password() -> Server {
-    Server::start_on(0, &[], &[("KVSTORE_PASSWORD", PASSWORD)])
+    Server::with_password(PASSWORD, &[])
 }
 
 /// A program with its arguments, ended if it hangs.
@@ -48,7 +48,7 @@ pub fn drive(program: &[&OsStr]) {
 
 /// [`drive`] with this password.
 pub fn drive_with(password: &str, program: &[&OsStr]) {
-    let closed = Server::start_on(0, &[], &[("KVSTORE_PASSWORD", password)]);
+    let closed = Server::with_password(password, &[]);
     for (server, password) in [(Server::start(&[]), None), (closed, Some(password))] {
         let mut command = limited(program[0]);
         expect_ok(command.args(&program[1..]).arg(server.port.to_string()).args(password));
@@ -58,13 +58,21 @@ pub fn drive_with(password: &str, program: &[&OsStr]) {
 /// Runs a program that prints `ok` in the end, and nothing else.
 #[track_caller]
 pub fn expect_ok(command: &mut Command) {
+    assert_eq!(run_with_libraries(command).success(), "ok\n", "{command:?}");
+}
+
+/// Runs a program where it finds the libraries that `.ci/run` installed.
+pub fn run_with_libraries(command: &mut Command) -> Output {
     if clients_folder().is_dir() {
         // Node.js looks for its packages from here.
         command.current_dir(clients_folder());
     }
-    let output = run(command, "");
-    let printed = (output.stdout.as_str(), output.code);
-    assert_eq!(printed, ("ok\n", Some(0)), "{command:?}: {}", output.stderr);
+    run(command, "")
+}
+
+/// Runs `redis-cli` with these [`words`] as arguments.
+pub fn redis_cli(port: u16, arguments: &str, input: impl AsRef<[u8]>) -> Output {
+    run(limited("redis-cli").args(["-p", &port.to_string()]).args(words(arguments)), input)
 }
 
 /// Whether `.ci/run` has installed this under [`clients_folder`].

@@ -8,7 +8,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::cluster::peers;
-use super::{Server, binary, have, run};
+use super::{Server, assert_like, binary, have, run};
 
 /// A server on this data directory.
 pub fn start(directory: &Path, options: &[&str]) -> Server {
@@ -16,13 +16,32 @@ pub fn start(directory: &Path, options: &[&str]) -> Server {
     Server::start(&[&["--data-dir", directory], options].concat())
 }
 
-/// A server whose log can take 64 KiB.
+/// A server whose files can have 32 KiB.
 pub fn with_little_disk(directory: &Path, seeds: &[&Server], options: &[&str]) -> Server {
+    let peers = peers(seeds);
+    let peers = peers.iter().map(String::as_str);
+    with_file_limit(directory, 32, &options.iter().copied().chain(peers).collect::<Vec<_>>())
+}
+
+/// A server whose writes fail beyond so many KiB of a file.
+pub fn with_file_limit(directory: &Path, kib: u32, options: &[&str]) -> Server {
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -f 64; exec \"$0\" \"$@\""]).arg(binary());
+    // The limit is in blocks of 512 bytes.
+    command.args(["-c", &format!("ulimit -f {}; exec \"$0\" \"$@\"", 2 * kib)]).arg(binary());
     command.args(["server", "0", "--data-dir"]).arg(directory).args(options);
-    command.args(peers(seeds)).env("RUST_LOG", "info");
+    command.env("RUST_LOG", "info");
     Server::spawn(command).expect("it starts")
+}
+
+/// Fails unless a server exits with code 1 and a message like this pattern, and leaves its data
+/// directory unchanged. Returns the message.
+#[track_caller]
+pub fn expect_refusal(directory: &Path, options: &[&str], pattern: &str) -> String {
+    let before = contents(directory);
+    let said = refused(&[&["--data-dir", directory.to_str().expect("UTF-8")], options].concat());
+    assert_like(&said, format!("exit status: 1…{pattern}…"));
+    assert!(contents(directory) == before, "the directory has changed: {said}");
+    said
 }
 
 /// A server that is expected not to start: its exit status and log.

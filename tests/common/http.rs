@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::{Server, Wire};
+use super::{Server, Wire, is_like, steps};
 use serde_json::Value;
 
 /// A response, taken apart.
@@ -23,6 +23,11 @@ impl Response {
 
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    /// The status and the text, such as `404 no such key\n`.
+    pub fn summary(&self) -> String {
+        format!("{} {}", self.status, self.text())
     }
 
     pub fn json(&self) -> Value {
@@ -83,4 +88,30 @@ pub fn once(
 /// What a GET on a connection of its own answers.
 pub fn get(server: &Server, target: &str) -> Response {
     once(server, "GET", target, &[], b"")
+}
+
+/// One request, written as `METHOD TARGET [BODY] | Header: value | …`.
+pub fn request(wire: &mut Wire, request: &str) -> Response {
+    let parts: Vec<&str> = request.split(" | ").collect();
+    let mut words = parts[0].splitn(3, ' ');
+    let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
+    ask(wire, method, target, &parts[1..], body.as_bytes())
+}
+
+/// One [`request`] on a connection of its own.
+pub fn fetch(server: &Server, text: &str) -> Response {
+    request(&mut server.connect(), text)
+}
+
+/// Plays a transcript of [`request`]s, each on a connection of its own. The right side of a step is
+/// the status, or the status and the text without its last line end.
+#[track_caller]
+pub fn check(port: u16, transcript: &str) {
+    for (text, expected) in steps(transcript) {
+        let response = request(&mut Wire::connect(port), text);
+        let summary = response.summary();
+        let summary = summary.strip_suffix('\n').unwrap_or(&summary);
+        let matches = expected == response.status.to_string() || is_like(summary, expected);
+        assert!(matches, "{text} -> {summary:.500}\nexpected: {expected}");
+    }
 }

@@ -1,5 +1,5 @@
 //! What the tests share: real servers in their own processes, raw sockets, waiting with a deadline.
-#![allow(dead_code)] // Each test file uses its part.
+#![allow(dead_code, unused_imports, unused_macros)] // Each test file uses its part.
 
 pub mod browser;
 pub mod clients;
@@ -12,17 +12,26 @@ pub mod raft;
 pub mod redis;
 pub mod released;
 pub mod slow;
+mod transcript;
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::os::unix::fs::symlink;
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use kvstore::config::Configuration;
+use kvstore::node::Node;
+use kvstore::random::Random;
+use kvstore::server::NodeServer;
+pub use transcript::{assert_like, is_like, steps, words};
+
+pub const MIB: usize = 1 << 20;
 
 /// Longest wait for anything that should happen soon; generous, as machines may be loaded, and some
 /// clients look for new nodes only every 30 s.
@@ -36,6 +45,28 @@ pub fn binary() -> &'static Path {
         return RELEASE.get_or_init(|| build(repository(), target_folder(), "release", &[]));
     }
     Path::new(env!("CARGO_BIN_EXE_kvstore"))
+}
+
+/// [`binary`] with these [`words`] as arguments, and without the user's own `KVSTORE_` variables.
+pub fn kvstore(arguments: impl AsRef<str>) -> Command {
+    let mut command = Command::new(binary());
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"KVSTORE_") {
+            command.env_remove(name);
+        }
+    }
+    command.args(words(arguments.as_ref()));
+    command
+}
+
+/// Runs [`kvstore`] to its end, without input.
+pub fn run_kvstore(arguments: impl AsRef<str>) -> Output {
+    run(&mut kvstore(arguments), "")
+}
+
+/// Runs one command with `kvstore client`.
+pub fn run_client(port: u16, command: &str) -> Output {
+    run_kvstore(format!("client localhost {port} {command}"))
 }
 
 /// The target directory of this run.
@@ -103,6 +134,11 @@ impl Server {
         Server::start_on(0, options, &[])
     }
 
+    /// Starts a server that requires a password.
+    pub fn with_password(password: &str, options: &[&str]) -> Server {
+        Server::start_on(0, options, &[("KVSTORE_PASSWORD", password)])
+    }
+
     /// Starts a server with options and environment variables on a port (0: any).
     pub fn start_on(port: u16, options: &[&str], variables: &[(&str, &str)]) -> Server {
         let mut command = Command::new(binary());
@@ -140,7 +176,7 @@ impl Server {
             printed.push_str(&line);
             if let Some(port) = line.trim().strip_prefix("Server started on port ") {
                 let port = port.parse().expect("a port number");
-                // Keep reading, so that the server never meets a closed or full pipe.
+                // Keep reading, so that the server never writes to a closed or full pipe.
                 thread::spawn(move || stdout.read_to_string(&mut String::new()));
                 let host = "127.0.0.1".into();
                 return Ok(Server { host, port, printed, child, log });
@@ -162,6 +198,16 @@ impl Server {
     /// A raw connection.
     pub fn connect(&self) -> Wire {
         Wire::connect_to(&self.address())
+    }
+
+    /// Writes until a `--max-memory` of about 1 MiB leaves no room for the smallest value.
+    pub fn fill_memory(&self) {
+        let mut wire = self.connect();
+        for len in [100_000, 1_000, 1] {
+            let value = "x".repeat(len);
+            let is_refused = |key| wire.query(&format!("SET {len}-{key} {value}")) != "+OK";
+            assert!((0..200).any(is_refused), "the server has no memory limit");
+        }
     }
 
     /// Waits until the server has logged this: it may have done something before its words arrive
@@ -205,6 +251,25 @@ impl Drop for Server {
             eprintln!("--- log of the server on port {} ---\n{}", self.port, self.log());
         }
     }
+}
+
+/// Starts a server in this process, for limits that no option sets. Returns its port.
+pub fn serve(configuration: Configuration) -> u16 {
+    let node = Node::new(Configuration { port: 0, ..configuration });
+    NodeServer::start(node).expect("it starts").address.port()
+}
+
+/// Handles each connection to a new port in a thread, until this process ends. Returns the port.
+pub fn listen(handle: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let handle = handle.clone();
+            thread::spawn(move || handle(stream));
+        }
+    });
+    port
 }
 
 /// Raises this process's soft limit of open files, which servers inherit, as `run_server.sh` does:
@@ -310,6 +375,12 @@ impl Wire {
 
     /// Reads a line, without its end, and nothing behind it.
     pub fn line(&mut self) -> String {
+        let line = self.raw_line();
+        let line = line.strip_suffix(b"\n").unwrap_or(&line);
+        String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
+    }
+
+    fn raw_line(&mut self) -> Vec<u8> {
         let (mut line, mut piece) = (Vec::new(), [0; 4 * 1024]);
         while !line.ends_with(b"\n") {
             let there = match self.stream.peek(&mut piece) {
@@ -324,8 +395,7 @@ impl Wire {
             }
             line.extend_from_slice(&piece[..len]);
         }
-        let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
+        line
     }
 
     /// Reads until the last bytes are these.
@@ -346,6 +416,12 @@ impl Wire {
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => bytes,
             Err(error) => panic!("not closed after '{}': {error}", bytes.escape_ascii()),
         }
+    }
+
+    /// Sends as much as the server takes, and returns all that it sends before it closes.
+    pub fn last_words(mut self, request: impl AsRef<[u8]>) -> String {
+        let _ = self.stream.write_all(request.as_ref());
+        String::from_utf8_lossy(&self.rest()).into_owned()
     }
 
     /// Says that nothing more will be sent.
@@ -377,6 +453,32 @@ pub fn poll<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         thread::sleep((waited / 20).clamp(Duration::from_millis(5), Duration::from_millis(100)));
     }
 }
+
+/// [`poll`]s until a condition holds.
+#[track_caller]
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    poll(what, || holds().then_some(()));
+}
+
+/// The seed of a random test: `SEED`, or 1.
+pub fn seed() -> u64 {
+    std::env::var("SEED").map_or(1, |seed| seed.parse().expect("a number"))
+}
+
+/// One of these, at random.
+pub fn pick<T: Copy>(random: &mut Random, from: &[T]) -> T {
+    from[random.below(from.len() as u64) as usize]
+}
+
+/// Ends a test if the machine lacks something. The condition, such as [`have`], reports the skip.
+macro_rules! require {
+    ($condition:expr) => {
+        if !$condition {
+            return;
+        }
+    };
+}
+pub(crate) use require;
 
 /// Whether a test can use a program. If not, says so where the test runner does not hide it; in CI
 /// a check that cannot run is a failure.
@@ -417,23 +519,61 @@ pub struct Output {
     pub code: Option<i32>,
 }
 
+impl Output {
+    /// Waits for the end of a program that [`spawn`] started.
+    pub fn of(child: Child) -> Output {
+        let output = child.wait_with_output().expect("it ends");
+        Output {
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            code: output.status.code(),
+        }
+    }
+
+    /// Fails unless the program exited with this code, and its output [`is_like`] these patterns.
+    #[track_caller]
+    pub fn expect(&self, code: i32, stdout: &str, stderr: &str) {
+        let matches = is_like(&self.stdout, stdout) && is_like(&self.stderr, stderr);
+        let expected = (code, stdout, stderr);
+        assert!(self.code == Some(code) && matches, "expected {expected:?}, got {self:?}");
+    }
+
+    /// The standard output of a program that must have succeeded.
+    #[track_caller]
+    pub fn success(self) -> String {
+        self.expect(0, "…", "…");
+        self.stdout
+    }
+}
+
+/// Starts a command with pipes for its input and output.
+pub fn spawn(command: &mut Command) -> Child {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.spawn().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"))
+}
+
+/// The lines that a program writes into a pipe.
+pub fn lines_of(pipe: Option<impl Read>) -> impl Iterator<Item = String> {
+    BufReader::new(pipe.expect("piped")).lines().map_while(Result::ok)
+}
+
 /// Runs a command to its end with this input.
 pub fn run(command: &mut Command, input: impl AsRef<[u8]>) -> Output {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child =
-        command.spawn().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
+    let mut child = spawn(command);
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.as_ref().to_vec();
     // In a thread, as the program may print before it has read everything; it may also not read at
     // all.
     let writer = thread::spawn(move || drop(stdin.write_all(&input)));
-    let output = child.wait_with_output().expect("it ends");
+    let output = Output::of(child);
     writer.join().expect("written");
-    Output {
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        code: output.status.code(),
-    }
+    output
+}
+
+/// Writes a file with these permissions.
+pub fn write_with_mode(path: &Path, text: &str, mode: u32) {
+    std::fs::write(path, text).expect("written");
+    std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("permitted");
 }
 
 /// User and system time a process has used.
@@ -500,6 +640,18 @@ impl Terminal {
                 .try_for_each(|byte| sender.send(byte))
         });
         Terminal { program: Program(child), keyboard, screen, shown: String::new(), typed_at: 0 }
+    }
+
+    /// Starts [`binary`] with these arguments at a terminal.
+    pub fn of_kvstore(arguments: &str) -> Terminal {
+        Terminal::start(&format!("{} {arguments}", quoted(binary().display())))
+    }
+
+    /// Types a line at the next prompt of `kvstore client`.
+    #[track_caller]
+    pub fn enter(&mut self, line: &str) {
+        self.wait_for("\n> ");
+        self.type_line(line);
     }
 
     /// Types a line.

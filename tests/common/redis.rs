@@ -4,8 +4,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use super::Program;
 use super::cluster::free_port;
+use super::{Program, have};
+
+/// Whether Redis's server and its client are installed.
+pub fn have_redis() -> bool {
+    have("redis-server", "redis-server") && have("redis-cli", "redis-tools")
+}
 
 /// A real `redis-server` on a free port; killed when dropped.
 #[derive(Debug)]
@@ -26,19 +31,9 @@ impl Redis {
         // It cannot pick one itself.
         let port = free_port();
         let mut command = Command::new("redis-server");
-        command.args([
-            "--bind",
-            "127.0.0.1",
-            "--save",
-            "",
-            "--appendonly",
-            "no",
-            "--port",
-            &port.to_string(),
-        ]);
-        let program = Program(
-            command.args(options).current_dir(folder.path()).stdout(Stdio::null()).spawn().unwrap(),
-        );
+        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]).args(options);
+        command.args(["--port", &port.to_string()]).current_dir(folder.path());
+        let program = Program(command.stdout(Stdio::null()).spawn().unwrap());
         super::poll("Redis answers", || {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
             stream.write_all(b"PING\r\n").ok()?;

@@ -1,43 +1,48 @@
 //! The page, in a real browser.
 
-use crate::common;
-
-use common::browser::Browser;
-use common::cluster::{get, start, three};
-use common::raft::RaftCluster;
-use common::{Server, http, poll, resp};
-use serde_json::{Value, json};
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::thread;
+
+use serde_json::{Value, json};
+
+use crate::common::browser::Browser;
+use crate::common::cluster::{free_port, put_all, row, start, three, wait_for};
+use crate::common::raft::RaftCluster;
+use crate::common::{Server, Wire, assert_like, http, listen, wait_until};
+
+/// A browser that shows the page of a new server, and a connection to that server.
+fn open_page() -> Option<(Browser, Server, Wire)> {
+    let (browser, server) = (Browser::start()?, Server::start(&[]));
+    browser.open(server.port);
+    let wire = server.connect();
+    Some((browser, server, wire))
+}
 
 #[test]
 #[ignore = "drives a browser"]
 fn a_key_is_put_found_read_and_deleted_by_hand() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    browser.open(server.port);
+    let Some((browser, server, mut wire)) = open_page() else { return };
     browser.wait_for_text("#state", "ready");
     assert_eq!(browser.text(".node b"), format!("localhost:{}", server.port));
-    browser.put("grüße/1 ?#%", "Dylan\n & Söhne");
-    let (key, value) = ("grüße/1 ?#%".as_bytes(), "Dylan\n & Söhne".as_bytes());
-    let expected = [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat();
-    server.connect().ask(resp(&[b"GET", key]), expected);
-    // The list has it; written behind the page's back, the value is the new one.
-    browser.wait_for_text("#keys button", "grüße/1 ?#%");
-    server.connect().ask(resp(&[b"SET", key, b"changed"]), "+OK\r\n");
-    browser.click("#keys button");
+    let (key, value) = ("grüße/1 ?#%", "Dylan\n & Söhne");
+    browser.put(key, value);
+    wire.expect_value(key, value);
+    // A click reads the value again, which another client has changed.
+    browser.wait_for_text("#keys button", key);
+    wire.set(key, "changed");
+    browser.pick_key(key);
     browser.wait_for_value("changed");
-    // The address of the page names the key, for whoever gets it.
-    let address = browser.run("return location.href");
-    browser.call("POST", "/url", &json!({ "url": "about:blank" }));
-    browser.call("POST", "/url", &json!({ "url": address }));
+    // The address of the page names the key, so that it can be shared.
+    let address = browser.eval("location.href");
+    browser.open_at("about:blank");
+    browser.open_at(address.as_str().unwrap());
     browser.wait_for_value("changed");
     browser.press("#delete", "Deleted.");
-    server.connect().ask(resp(&[b"GET", key]), "$-1\r\n");
+    wire.check("DBSIZE -> :0");
     browser.click("#undo");
     browser.wait_for_value("changed");
-    server.connect().ask(resp(&[b"GET", key]), "$7\r\nchanged\r\n");
+    wire.expect_value(key, "changed");
     browser.press("#delete", "Deleted.");
     browser.wait_for_text("#listed", "no keys");
     browser.press("#get", "no such key");
@@ -47,123 +52,94 @@ fn a_key_is_put_found_read_and_deleted_by_hand() {
 #[test]
 #[ignore = "drives a browser"]
 fn stored_markup_is_shown_as_text_and_bytes_as_bytes() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    let hostile = b"<img src=x onerror=\"window.hacked=1\"><script>window.hacked=1</script>";
-    let mut wire = server.connect();
-    wire.ask(resp(&[b"SET", hostile, hostile]), "+OK\r\n");
-    browser.open(server.port);
-    browser.wait_for_text("#keys button", std::str::from_utf8(hostile).unwrap());
-    browser.click("#keys button");
-    browser
-        .wait_for("the value", "return document.getElementById('value').value.startsWith('<img')");
-    let check = "return window.hacked === undefined && \
-                 !document.querySelector('img, #keys script, #entry script')";
-    assert_eq!(browser.run(check), true);
-    // Neither does the value run when it is opened on its own, and keys that are no text are
-    // reached by their path.
-    wire.ask(resp(&[b"SET", b"\xff\xfe", b"\x00\xff"]), "+OK\r\n");
+    let Some((browser, _server, mut wire)) = open_page() else { return };
+    let hostile = "<img src=x onerror=\"window.hacked=1\"><script>window.hacked=1</script>";
+    wire.set(hostile, hostile);
+    browser.pick_key(hostile);
+    browser.wait_until("at('value').value.startsWith('<img')");
+    let injected = "window.hacked || document.querySelector('img, #keys script, #entry script')";
+    assert_eq!(browser.eval(injected), Value::Null);
+    // A key that is no text is reached by its path.
+    wire.set(b"\xff\xfe", b"\x00\xff");
     browser.type_into("#prefix", "no such prefix");
     browser.wait_for_text("#listed", "no keys");
-    browser.run(
-        "const field = document.getElementById('prefix'); field.value = ''; \
-         field.dispatchEvent(new Event('input'))",
-    );
-    browser.wait_for("both keys", "return document.querySelectorAll('#keys button').length === 2");
-    browser.run(
-        "[...document.querySelectorAll('#keys button')].find(b => \
-         !b.textContent.startsWith('<')).click()",
-    );
+    browser.run("at('prefix').value = ''; at('prefix').dispatchEvent(new Event('input'))");
+    let keys = "[...document.querySelectorAll('#keys button')]";
+    browser.wait_until(&format!("{keys}.length === 2"));
+    browser.run(&format!("{keys}.find(key => !key.textContent.startsWith('<')).click()"));
     browser.wait_for_text("#said", "2 bytes, not text: 00 ff");
     assert!(browser.complaints().is_empty());
 }
 
-/// What the form says of a value that it must not store, and how many bytes of it there are.
-const NOT_EDITABLE: [(&[u8], &str); 6] = [
-    (b"\x00\xff", "Not editable here: it is not text. Download"),
-    (b"one\r\ntwo\r\n", "Not editable here: its line ends (CR) would be changed. Download"),
-    (b"one\rtwo", "Not editable here: its line ends (CR) would be changed. Download"),
-    (b"bell\x07", "Not editable here: it has control characters that are not seen. Download"),
-    (b"nul\0", "Not editable here: it has control characters that are not seen. Download"),
-    (&[b'x'; (1 << 20) + 1], "Not editable here: it is too long to show. Download"),
-];
-
 #[test]
 #[ignore = "drives a browser"]
 fn what_cannot_be_shown_exactly_is_not_editable() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
-    browser.open(server.port);
-    for (index, (value, reason)) in NOT_EDITABLE.iter().enumerate() {
-        let key = format!("key {index}");
-        wire.ask(resp(&[b"SET", key.as_bytes(), value]), "+OK\r\n");
-        // Typed or picked: Put is off, also for the Enter key in the field of the key.
-        browser.type_into("#name", &key);
-        browser.click("#get");
-        browser.wait_for_text("#locked", reason);
-        assert_eq!(browser.run("return document.getElementById('put').disabled"), true, "{reason}");
-        browser.run("document.getElementById('entry').requestSubmit()");
+    let Some((browser, _server, mut wire)) = open_page() else { return };
+    for (key, value, reason) in [
+        ("bytes", &b"\x00\xff"[..], "it is not text"),
+        ("crlf", b"one\r\ntwo\r\n", "its line ends (CR) would be changed"),
+        ("cr", b"one\rtwo", "its line ends (CR) would be changed"),
+        ("bell", b"bell\x07", "it has control characters that are not seen"),
+        ("nul", b"nul\0", "it has control characters that are not seen"),
+        ("long", &vec![b'x'; (1 << 20) + 1], "it is too long to show"),
+    ] {
+        wire.set(key, value);
+        // Put is off, also for the Enter key in the field of the key.
+        browser.get(key);
+        browser.wait_for_text("#locked", &format!("Not editable here: {reason}. Download"));
+        assert_eq!(browser.eval("at('put').disabled"), true, "{reason}");
+        browser.run("at('entry').requestSubmit()");
         browser.press_enter("#name");
-        browser.run(
-            "document.getElementById('value').value = ''; document.getElementById('put').click()",
-        );
-        wire.ask(resp(&[b"STRLEN", key.as_bytes()]), format!(":{}\r\n", value.len()));
-        let expected = [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat();
-        wire.ask(resp(&[b"GET", key.as_bytes()]), expected);
+        browser.run("at('value').value = ''; at('put').click()");
+        wire.expect_value(key, value);
     }
-    // Another key is written as ever, and a deleted one can be written again.
+    // Another key can be written, and so can this one after a delete.
     browser.put("other", "text with\nlines\n");
-    wire.ask(resp(&[b"GET", b"other"]), "$16\r\ntext with\nlines\n\r\n");
-    browser.type_into("#name", "key 0");
-    browser.click("#get");
-    browser.wait_for_text("#locked", NOT_EDITABLE[0].1);
+    wire.expect_value("other", "text with\nlines\n");
+    browser.get("bytes");
+    browser.wait_for_text("#locked", "Not editable here: it is not text. Download");
     browser.press("#delete", "Deleted.");
     browser.type_into("#value", "new");
     browser.press("#put", "Stored.");
-    wire.ask(resp(&[b"GET", b"key 0"]), "$3\r\nnew\r\n");
+    wire.expect_value("bytes", "new");
     assert!(browser.complaints().is_empty());
 }
 
 #[test]
 #[ignore = "drives a browser"]
 fn an_old_value_is_not_stored_over_a_newer_one_unasked() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
-    wire.ask("PUT colour red\n", "OK\n");
-    browser.open(server.port);
-    browser.type_into("#name", "colour");
-    browser.click("#get");
+    let Some((browser, server, mut wire)) = open_page() else { return };
+    wire.set("colour", "red");
+    browser.get("colour");
     browser.wait_for_value("red");
     // The form follows, until somebody types.
-    wire.ask("PUT colour blue\n", "OK\n");
+    wire.set("colour", "blue");
     browser.wait_for_value("blue");
-    wire.ask("DELETE colour\n", "OK\n");
+    wire.check("DEL colour -> :1");
     browser.wait_for_value("");
-    assert_eq!(http::once(&server, "PUT", "/keys/colour?ttl=2", &[], b"soon gone").status, 204);
+    http::check(server.port, "PUT /keys/colour?ttl=2 soon gone -> 204");
     browser.click("#get");
     browser.wait_for_value("soon gone");
     browser.wait_for_value("");
-    wire.ask("PUT colour blue\n", "OK\n");
+    wire.set("colour", "blue");
     browser.click("#get");
     browser.wait_for_value("blue");
     browser.type_into("#value", "mine");
-    wire.ask("PUT colour green\n", "OK\n");
+    wire.set("colour", "green");
     browser.wait_for_text("#said", "The key has changed since you read it.");
     browser.run("window.asked = 0; window.confirm = () => { window.asked += 1; return false; }");
     browser.click("#put");
-    browser.wait_for("a question", "return window.asked === 1");
-    wire.ask("GET colour\n", "green\n");
+    browser.wait_until("window.asked === 1");
+    wire.expect_value("colour", "green");
     // Nor is the text dropped unasked.
     for (asked, button) in (2..).zip(["#new", "#get", "#delete", "#keys button"]) {
         browser.click(button);
-        browser.wait_for("a question", &format!("return window.asked === {asked}"));
+        browser.wait_until(&format!("window.asked === {asked}"));
         browser.wait_for_value("mine");
     }
     browser.run("window.confirm = () => true");
     browser.press("#put", "Stored.");
-    wire.ask("GET colour\n", "mine\n");
+    wire.expect_value("colour", "mine");
     // Nobody is asked again because a write has failed.
     browser.run(
         "window.confirm = () => { throw 'asked'; };
@@ -176,14 +152,13 @@ fn an_old_value_is_not_stored_over_a_newer_one_unasked() {
     );
     browser.type_into("#value", " again");
     browser.click("#put");
-    browser.wait_for("a failure", "return at('said').textContent.includes('the cable is out')");
+    browser.wait_until("at('said').textContent.includes('the cable is out')");
     browser.press("#put", "Stored.");
 }
 
 /// A proxy that has the page at a path of its own, and another page at all others.
 fn proxy(server: &Server) -> u16 {
-    let (listener, target) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port);
-    let port = listener.local_addr().unwrap().port();
+    let target = server.port;
     let pass_on = move |mut client: TcpStream| -> std::io::Result<u64> {
         let (mut head, mut byte) = (Vec::new(), [0]);
         while !head.ends_with(b"\r\n") {
@@ -201,12 +176,7 @@ fn proxy(server: &Server) -> u16 {
         std::io::copy(&mut node, &mut client)?;
         client.shutdown(Shutdown::Both).map(|()| 0)
     };
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            thread::spawn(move || pass_on(client));
-        }
-    });
-    port
+    listen(move |client| drop(pass_on(client)))
 }
 
 #[test]
@@ -222,10 +192,7 @@ fn the_page_works_at_any_path_of_a_proxy() {
 #[test]
 #[ignore = "drives a browser"]
 fn every_key_is_addressed_by_its_bytes() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
-    browser.open(server.port);
+    let Some((browser, _server, mut wire)) = open_page() else { return };
     for (key, shown) in [
         (&b"two\nlines"[..], "two\\nlines"),
         (b"two\r\nlines", "two\\r\\nlines"),
@@ -234,39 +201,31 @@ fn every_key_is_addressed_by_its_bytes() {
         (b" spaces ", " spaces "),
         ("admin\u{200b}\u{85}".as_bytes(), "admin\\u{200b}\\x85"),
     ] {
-        wire.ask(resp(&[b"SET", key, b"before"]), "+OK\r\n");
-        browser.wait_for_text("#keys button", shown);
-        browser.click("#keys button");
+        wire.set(key, "before");
+        browser.pick_key(shown);
         browser.wait_for_value("before");
-        assert_eq!(browser.run("return document.getElementById('name').value"), *shown);
-        let is_typed = !shown.contains('\\');
-        assert_eq!(
-            browser.run("return document.getElementById('name').readOnly"),
-            !is_typed,
-            "{shown}"
-        );
-        assert_eq!(
-            browser.text("#locked").starts_with("The key cannot be typed; it is "),
-            !is_typed
-        );
+        assert_eq!(browser.eval("at('name').value"), *shown);
+        let is_escaped = shown.contains('\\');
+        assert_eq!(browser.eval("at('name').readOnly"), is_escaped, "{shown}");
+        let note = browser.text("#locked");
+        assert_eq!(note.starts_with("The key cannot be typed; it is "), is_escaped, "{note}");
         browser.type_into("#value", "after");
         browser.press("#put", "Stored.");
-        wire.ask(resp(&[b"DBSIZE"]), ":1\r\n");
-        wire.ask(resp(&[b"GET", key]), "$5\r\nafter\r\n");
+        wire.check("DBSIZE -> :1");
+        wire.expect_value(key, "after");
         browser.press("#delete", "Deleted.");
-        wire.ask(resp(&[b"DBSIZE"]), ":0\r\n");
+        wire.check("DBSIZE -> :0");
         // The form is free for a key that is typed.
         browser.click("#new");
         browser.type_into("#name", "typed");
         browser.press("#put", "Stored.");
-        wire.ask(resp(&[b"DEL", b"typed"]), ":1\r\n");
+        wire.check("DEL typed -> :1");
         browser.click("#new");
         browser.wait_for_text("#listed", "no keys");
     }
     // The two that no browser can send.
-    wire.ask(resp(&[b"SET", b"..", b"1"]), "+OK\r\n");
-    browser.wait_for_text("#keys button", "..");
-    browser.click("#keys button");
+    wire.set("..", "1");
+    browser.pick_key("..");
     browser.wait_for_text("#said", "a browser cannot send this key, ./run_client.sh can");
     assert_eq!(browser.complaints(), [""; 0]);
 }
@@ -274,11 +233,8 @@ fn every_key_is_addressed_by_its_bytes() {
 #[test]
 #[ignore = "drives a browser"]
 fn a_late_answer_changes_nothing() {
-    let Some(browser) = Browser::start() else { return };
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
-    wire.ask(resp(&[b"MSET", b"slow", b"old", b"fast", b"new"]), "+OK\r\n");
-    browser.open(server.port);
+    let Some((browser, _server, mut wire)) = open_page() else { return };
+    wire.check("MSET slow old fast new -> +OK");
     // The answer about one key is held back until another key is shown.
     browser.run(
         "const real = window.fetch; \
@@ -286,61 +242,42 @@ fn a_late_answer_changes_nothing() {
            ? new Promise(done => { window.release = () => done(real(...request)); }) : \
            real(...request)",
     );
-    browser.type_into("#name", "slow");
-    browser.click("#get");
-    browser.wait_for("the request", "return window.release !== undefined");
-    assert_eq!(
-        browser.run("return document.getElementById('put').disabled"),
-        true,
-        "nothing is stored while reading"
-    );
-    browser.type_into("#name", "fast");
-    browser.click("#get");
+    browser.get("slow");
+    browser.wait_until("window.release !== undefined");
+    assert_eq!(browser.eval("at('put').disabled"), true, "nothing is stored while reading");
+    browser.get("fast");
     browser.wait_for_value("new");
-    browser.run("return (async () => { await window.release(); await fetch('/livez'); })()");
-    assert_eq!(browser.run("return document.getElementById('value').value"), "new");
+    browser.eval("(async () => { await window.release(); await fetch('/livez'); })()");
+    assert_eq!(browser.eval("at('value').value"), "new");
     browser.press("#put", "Stored.");
-    wire.ask(resp(&[b"MGET", b"slow", b"fast"]), "*2\r\n$3\r\nold\r\n$3\r\nnew\r\n");
+    wire.check("MGET slow fast -> ['old', 'new']");
 }
 
 #[test]
 #[ignore = "drives a browser"]
 fn a_node_that_was_never_started_is_no_alarm() {
     let Some(browser) = Browser::start() else { return };
-    let nobody = common::cluster::free_port();
-    let server = Server::start(&["--peer", &format!("127.0.0.1:{nobody}")]);
+    let port = free_port();
+    let nobody = format!("127.0.0.1:{port}");
+    let server = Server::start(&["--peer", &nobody]);
     browser.open(server.port);
-    browser.wait_for_text(".node.away b", &format!("127.0.0.1:{nobody}"));
+    browser.wait_for_text(".node.away b", &nobody);
     browser.wait_for_text(".node.away .role", "not started yet");
-    browser.wait_for("the reason", "return at('events').textContent.includes('refused')");
-    let peers = common::cluster::row(&server, nobody).unwrap();
-    assert!(
-        peers.contains("state=connecting ")
-            && peers.contains(" error=")
-            && peers.contains("refused"),
-        "{peers}"
-    );
-    server.wait_for_log(&format!(
-        "peer 127.0.0.1:{nobody} cannot be reached yet, and is tried again: "
-    ));
-    server.connect().ask("PUT k v\n", "OK\n");
-    // As if it had been behind for long: the real one takes 5 s to get there.
-    poll("the change is late", || {
-        let status = http::get(&server, "/status.json").json();
-        (status["peers"][0]["lag_ms"].as_u64()? > 0).then_some(())
-    });
-    browser.wait_for("it is ready", "return here.status.not_ready.length === 0");
-    let shown = "const peer = here.status.peers[0]; peer.lag_ms = 60000; showSummary(); \
+    browser.wait_until("at('events').textContent.includes('refused')");
+    assert_like(row(&server, port).unwrap(), "…state=connecting … error=…refused…");
+    server.wait_for_log(&format!("peer {nobody} cannot be reached yet, and is tried again: "));
+    server.connect().set("k", "v");
+    let status = || http::get(&server, "/status.json").json();
+    wait_until("the peer lags", || status()["peers"][0]["lag_ms"].as_u64() > Some(0));
+    browser.wait_until("here.status.not_ready.length === 0");
+    // As if it had lagged for long: the real one takes 5 s to get there.
+    browser.run("window.peer = { ...here.status.peers[0], lag_ms: 60000 }");
+    let shown = "here.status.peers[0] = window.peer; showSummary();
                  return at('state').textContent + at('notes').textContent";
     assert_eq!(browser.run(shown), "ready");
-    let lost = shown.replace("lag_ms = 60000", "lag_ms = 60000; peer.met = true");
-    assert_eq!(
-        browser.run(&lost),
-        format!(
-            "lagging127.0.0.1:{nobody} lacks changes of localhost:{} for more than 5 s",
-            server.port
-        )
-    );
+    browser.run("window.peer.met = true");
+    let note = format!("{nobody} lacks changes of localhost:{} for more than 5 s", server.port);
+    assert_eq!(browser.run(shown), format!("lagging{note}"));
 }
 
 #[test]
@@ -352,34 +289,27 @@ fn the_page_shows_the_last_minutes_fits_a_phone_and_notices_a_dead_node() {
     // same.
     let mut wire = server.connect();
     (0..50).for_each(|i| wire.ask(format!("PUT key{i} v\nGET key{i}\n"), "OK\nv\n"));
-    poll("the load is history", || {
+    wait_until("the history has the load", || {
         let history = http::get(&server, "/status.json").json()["history"].take();
-        let of_load =
-            |sample: &Value| sample[0].as_f64().unwrap() > 10.0 && sample[2].as_u64().unwrap() > 0;
-        history.as_array().unwrap().iter().any(of_load).then_some(())
+        let is_load = |it: &Value| it[0].as_f64() > Some(10.0) && it[2].as_u64() > Some(0);
+        history.as_array().unwrap().iter().any(is_load)
     });
     browser.open(server.port);
     browser.be_wide(390);
     browser.wait_for_text("#state", "ready");
     browser.wait_for_text("[data-name=Keys]", "50");
-    browser.wait_for(
-        "two curves",
-        "return [...document.querySelectorAll('#operations path, #latency path')]\
+    browser.wait_until(
+        "[...document.querySelectorAll('#operations path, #latency path')]\
             .filter(path => path.getAttribute('d').length > 20).length === 2",
     );
     assert_eq!(browser.run(FITS), true, "nothing sticks out on a narrow screen");
     server.kill();
     browser.wait_for_text("#state", "unreachable");
-    let note = browser.text("#notes");
-    assert!(note.starts_with("The node of this page does not answer"), "{note}");
+    assert_like(browser.text("#notes"), "The node of this page does not answer…");
 }
 
 /// What each node of the picture shows of a key, in the order of their addresses.
-fn shown_values(browser: &Browser) -> Vec<String> {
-    let script = "return nodes.map(node => node.record ? shortValue(node.record) : '')";
-    let values = browser.run(script);
-    values.as_array().unwrap().iter().map(|value| value.as_str().unwrap().to_string()).collect()
-}
+const VALUES: &str = "nodes.map(node => node.record ? shortValue(node.record) : '')";
 
 #[test]
 #[ignore = "drives a browser"]
@@ -391,8 +321,7 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     for server in &servers {
         let address = format!("localhost:{}", server.port);
         for place in ["nodes", "events", "figures", "at", "operations"] {
-            let script = format!("return at('{place}').textContent.includes('{address}')");
-            browser.wait_for(&format!("{address} in {place}"), &script);
+            browser.wait_until(&format!("at('{place}').textContent.includes('{address}')"));
         }
     }
     // The link that the node of this page has no part in.
@@ -404,26 +333,22 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
         format!("[aria-label='{action} the link between localhost:{a} and localhost:{b}']")
     };
     browser.click(&name("Cut"));
-    common::cluster::wait_for(second, third.port, "partitioned");
-    common::cluster::wait_for(third, second.port, "partitioned");
+    wait_for(second, third.port, "partitioned");
+    wait_for(third, second.port, "partitioned");
     browser.wait_for_text(&name("Heal"), "Heal");
     // By keyboard, too: the button stays, and keeps the focus.
     browser.press_enter(&name("Heal"));
-    common::cluster::wait_for(second, third.port, "live");
-    common::cluster::wait_for(third, second.port, "live");
-    browser.wait_for("the focus", "return document.activeElement.textContent === 'Cut'");
-    let events = "return at('events').textContent.split(' is not cut off any more').length === 3";
-    browser.wait_for("both ends say so", events);
+    wait_for(second, third.port, "live");
+    wait_for(third, second.port, "live");
+    browser.wait_until("document.activeElement.textContent === 'Cut'");
+    // Both ends log it.
+    browser.wait_until("at('events').textContent.split(' is not cut off any more').length === 3");
     // The form asks another node, and has read the newest value there.
     browser.run("at('at').value = idOf(nodes.find(node => node !== here))");
     browser.put("pet", "cat");
-    browser.wait_for_text("#keys button", "pet");
-    browser.click("#keys button");
-    browser.wait_for(
-        "it has read it",
-        "return seen !== null && asked().record?.value_hex === '636174'",
-    );
-    assert_eq!(browser.run("return hasUnread()"), false);
+    browser.pick_key("pet");
+    browser.wait_until("seen !== null && asked().record?.value_hex === '636174'");
+    assert_eq!(browser.eval("hasUnread()"), false);
     assert!(browser.complaints().is_empty());
     servers[2].kill();
     browser.wait_for_text("#state", "1 away");
@@ -450,8 +375,7 @@ fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
     let first = Server::start(&["--enable-fault-injection"]);
     let _others = [(); 4].map(|()| start(&["--enable-fault-injection"], &[&first]));
     browser.open(first.port);
-    let all_links = "return document.querySelectorAll('#links button').length === 10";
-    browser.wait_for("all links", all_links);
+    browser.wait_until("document.querySelectorAll('#links button').length === 10");
     for width in [1_300, 1_010, 910, 890, 710, 360] {
         browser.be_wide(width);
         assert_eq!(browser.run(COVERED), json!([]), "{width} pixels");
@@ -463,11 +387,11 @@ fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
 /// What the page said of it.
 fn do_step(browser: &Browser, place: &str, title: &str) -> String {
     browser.wait_for_text("#lab-place", place);
-    if browser.run("return !at('lab-act').hidden") == true {
+    if browser.eval("!at('lab-act').hidden") == true {
         browser.click("#lab-act");
     }
     browser.wait_for_text("#lab-title", &format!("✓ {title}"));
-    browser.wait_for("the answer", "return !at('lab-act').disabled");
+    browser.wait_until("!at('lab-act').disabled");
     let said = browser.text("#lab-said");
     browser.click("#lab-next");
     said
@@ -481,32 +405,26 @@ fn a_class_sees_a_partition_and_which_write_is_lost() {
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     browser.click("#partition-lab");
-    browser.wait_for("no way past the step", "return at('lab-next').disabled");
+    browser.wait_until("at('lab-next').disabled");
     do_step(&browser, "Partition lab, step 1 of 5", "One value everywhere");
     do_step(&browser, "Partition lab, step 2 of 5", "A cable is cut");
     do_step(&browser, "Partition lab, step 3 of 5", "Two writes, two truths");
-    assert_eq!(shown_values(&browser), ["red", "red", "blue"]);
+    assert_eq!(browser.eval(VALUES), json!(["red", "red", "blue"]));
     browser.wait_for_text("#verdict", "The nodes differ: 2 versions.");
     do_step(&browser, "Partition lab, step 4 of 5", "The links are healed");
-    browser.wait_for_text(
-        "#verdict",
-        "All 3 nodes agree. “blue” won over “red”: its version is later.",
+    let verdict = "All 3 nodes agree. “blue” won over “red”: its version is later.";
+    browser.wait_for_text("#verdict", verdict);
+    browser.wait_until(
+        "at('events').textContent.includes(' has now what it had missed (records: 1)')",
     );
-    browser.wait_for(
-        "what the comparison did",
-        "return at('events').textContent.includes(' has now what it had missed (records: 1)')",
-    );
-    servers.iter().for_each(|server| assert_eq!(get(server, "colour").as_deref(), Some("blue")));
+    servers.iter().for_each(|server| server.connect().expect_value("colour", "blue"));
     // Where the write was taken, also after it travelled.
-    let writer = browser.run("return addressOf(nodes[2])");
+    let writer = browser.eval("addressOf(nodes[2])");
     let origin = browser.text("#records li .soft");
     assert!(origin.ends_with(writer.as_str().unwrap()), "{origin}");
     browser.click("#lab-close");
     browser.click("#election-lab");
-    browser.wait_for(
-        "what the other lab needs",
-        "return at('lab-start').textContent.includes('--raft')",
-    );
+    browser.wait_until("at('lab-start').textContent.includes('--raft')");
     assert!(browser.complaints().is_empty());
 }
 
@@ -525,12 +443,12 @@ fn a_class_sees_an_election_and_that_the_minority_refuses() {
     do_step(&browser, "Leader election lab, step 2 of 5", "The leader is cut off");
     do_step(&browser, "Leader election lab, step 3 of 5", "The election");
     let said = do_step(&browser, "Leader election lab, step 4 of 5", "Work goes on");
-    assert!(said.starts_with("OK from ") && said.ends_with("(not stored)"), "{said}");
+    assert_like(said, "OK from …(not stored)");
     browser.wait_for_text("#lab-place", "Leader election lab, step 5 of 5");
     browser.click("#lab-act");
     browser.wait_for_text("#lab-title", "✓ The old leader returns");
-    assert_eq!(shown_values(&browser), ["Ada"; 3]);
-    browser.wait_for("the value in the form", "return !lock && at('value').value === 'Ada'");
+    assert_eq!(browser.eval(VALUES), json!(["Ada", "Ada", "Ada"]));
+    browser.wait_until("!lock && at('value').value === 'Ada'");
     assert_ne!(cluster.leader(), old);
 }
 
@@ -539,14 +457,14 @@ fn a_class_sees_an_election_and_that_the_minority_refuses() {
 fn keys_are_sorted_and_shown_in_pages() {
     let Some(browser) = Browser::start() else { return };
     let server = Server::start(&[]);
-    common::cluster::put_all(&server, (0..250).map(|i| format!("key{i:03} v")));
+    put_all(&server, (0..250).map(|i| format!("key{i:03} v")));
     browser.open(server.port);
     browser.wait_for_text("#listed", "1–100 of 250 keys");
     browser.click("#later");
     browser.click("#later");
     browser.wait_for_text("#listed", "201–250 of 250 keys");
     assert_eq!(browser.text("#keys li"), "key200");
-    assert_eq!(browser.run("return at('later').disabled"), true);
+    assert_eq!(browser.eval("at('later').disabled"), true);
     browser.type_into("#prefix", "key01");
     browser.wait_for_text("#listed", "10 keys");
     assert_eq!(browser.text("#keys li"), "key010");
@@ -573,13 +491,13 @@ fn the_picture_of_the_readme() {
     browser.open(8082);
     let pairs = "PUT colour green\nPUT fruit apple\nPUT greeting hello\nPUT name Dylan\n";
     nodes[1].connect().ask(pairs, "OK\n".repeat(4));
-    browser.wait_for("three voters", "return document.body.innerText.includes('3 of 3')");
+    browser.wait_until("document.body.innerText.includes('3 of 3')");
     nodes[0].kill();
-    let is_led = "return ['2 of 3', 'leads.', 'votes for']\
+    let is_led = "['2 of 3', 'leads.', 'votes for']\
                   .every(words => document.body.innerText.includes(words))";
-    browser.wait_for("another leader", is_led);
+    browser.wait_until(is_led);
     browser.click("#keys button");
-    browser.wait_for("both values", "return document.querySelectorAll('#records li').length === 2");
+    browser.wait_until("document.querySelectorAll('#records li').length === 2");
     let clip = json!({ "x": 0, "y": 0, "width": 1280, "height": 708, "scale": 1 });
     let command =
         json!({ "cmd": "Page.captureScreenshot", "params": { "format": "png", "clip": clip } });
@@ -595,9 +513,8 @@ fn the_picture_of_the_readme() {
 #[ignore = "drives a browser"]
 fn the_page_works_with_a_password_in_its_address() {
     let Some(browser) = Browser::start() else { return };
-    let server = Server::start_on(0, &[], &[("KVSTORE_PASSWORD", "secret")]);
-    let url = format!("http://default:secret@127.0.0.1:{}/", server.port);
-    browser.call("POST", "/url", &json!({ "url": url }));
+    let server = Server::with_password("secret", &[]);
+    browser.open_at(&format!("http://default:secret@127.0.0.1:{}/", server.port));
     browser.wait_for_text("#state", "ready");
     browser.type_into("#name", "k");
     browser.press("#put", "Stored.");
