@@ -3,70 +3,75 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::process::{Child, Stdio};
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use kvstore::client::{Client, Response};
 
-use crate::common;
-use common::{Output, Server, Terminal, binary, http, poll, quoted, resp, run};
+use crate::common::clients::redis_cli;
+use crate::common::disk::with_little_disk;
+use crate::common::redis::{Redis, have_redis};
+use crate::common::{Output, Server, Terminal, Wire, assert_like, have, kvstore, require, resp};
+use crate::common::{run, run_kvstore, spawn, wait_until};
 
 /// The values of several databases, by database and key.
 type Data = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-/// A session expires after all tests.
-const LATER: &[u8] = b"9999999999999";
-
-fn client(server: &Server) -> Client {
-    Client::connect(&server.address()).expect("a connection")
-}
+/// When the values of odd length expire: after all tests.
+const LATER: i64 = 9_999_999_999_999;
 
 /// The bytes that `kvstore export` writes, and its messages among them if they go to one file.
-fn export(server: &Server, with_messages: bool) -> Vec<u8> {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    let output = || Stdio::from(file.reopen().expect("the file"));
-    let mut export = Command::new(binary());
-    export.args(["export", "localhost", &server.port.to_string()]).stdout(output());
-    let append = File::options().append(true).open(file.path()).expect("the file");
-    if with_messages {
-        export.stdout(append.try_clone().expect("the file")).stderr(append);
-    }
-    assert!(export.status().expect("it runs").success());
-    std::fs::read(file.path()).expect("the export")
+fn export(port: u16, with_messages: bool) -> Vec<u8> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let append = || Stdio::from(File::options().append(true).open(file.path()).unwrap());
+    let mut export = kvstore(format!("export 127.0.0.1 {port}"));
+    export.stdout(append()).stderr(if with_messages { append() } else { Stdio::null() });
+    assert!(export.status().unwrap().success());
+    std::fs::read(file.path()).unwrap()
+}
+
+/// An export of more than a pipe holds. It has begun, and blocks until the rest is read.
+fn blocked_export(server: &Server) -> Child {
+    fill(server, &numbered(2_000, &[b'x'; 2_000]));
+    let mut export = spawn(&mut kvstore(format!("export 127.0.0.1 {}", server.port)));
+    let mut start = [0; 1_000];
+    export.stdout.as_mut().unwrap().read_exact(&mut start).unwrap();
+    assert!(start.starts_with(b"*3\r\n$6\r\nCLIENT\r\n$"));
+    export
 }
 
 fn restore(server: &Server, backup: &[u8]) -> Output {
-    run(Command::new(binary()).args(["client", "localhost", &server.port.to_string()]), backup)
+    run(&mut kvstore(format!("client localhost {}", server.port)), backup)
+}
+
+/// So many keys in database 0 with this value.
+fn numbered(count: u32, value: &[u8]) -> Data {
+    (0..count).map(|key| ((0, key.to_string().into()), value.into())).collect()
 }
 
 fn fill(server: &Server, data: &Data) {
-    let mut client = client(server);
-    client.checked(&[b"FLUSHALL"]).expect("emptied");
+    let (mut wire, later) = (server.connect(), LATER.to_string());
+    wire.check("FLUSHALL -> +OK");
     for ((database, key), value) in data {
-        client.checked(&[b"SELECT", database.to_string().as_bytes()]).expect("selected");
-        let mut words = vec![&b"SET"[..], key, value];
-        if value.len() % 2 == 1 {
-            words.extend([b"PXAT", LATER]);
-        }
-        client.checked(&words).expect("stored");
+        wire.check(&format!("SELECT {database} -> +OK"));
+        let words = [b"SET", &key[..], value, b"PXAT", later.as_bytes()];
+        assert_eq!(wire.call(if value.len() % 2 == 1 { &words } else { &words[..3] }), "+OK");
     }
 }
 
 /// What a server has. Fails if a value does not expire when it should.
-fn found(server: &Server) -> Data {
-    let (mut client, mut data) = (client(server), Data::new());
+fn found(port: u16) -> Data {
+    let mut client = Client::connect(&format!("127.0.0.1:{port}")).unwrap();
+    let (mut ask, mut data) = (|words: &[&[u8]]| client.checked(words).unwrap(), Data::new());
     for database in 0..16 {
-        client.checked(&[b"SELECT", database.to_string().as_bytes()]).expect("selected");
-        let Response::Array(keys) = client.checked(&[b"KEYS", b"*"]).expect("keys") else {
-            panic!("no list");
-        };
+        ask(&[b"SELECT", database.to_string().as_bytes()]);
+        let Response::Array(keys) = ask(&[b"KEYS", b"*"]) else { panic!("no list") };
         for key in keys.into_iter().filter_map(Response::value) {
-            let value = client.get(&key).expect("a reply").expect("a value");
-            let end = client.checked(&[b"PEXPIRETIME", &key]).expect("a reply");
-            let expected = if value.len() % 2 == 1 { 9_999_999_999_999 } else { -1 };
-            assert_eq!(end, Response::Integer(expected));
+            let value = ask(&[b"GET", &key]).value().unwrap();
+            let expiry = if value.len() % 2 == 1 { LATER } else { -1 };
+            assert_eq!(ask(&[b"PEXPIRETIME", &key]), Response::Integer(expiry));
             data.insert((database, key), value);
         }
     }
@@ -75,18 +80,14 @@ fn found(server: &Server) -> Data {
 
 /// Bytes that look like commands, lengths and line ends, or like anything.
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
-        Just(b"\r\n".to_vec()),
-        Just(b"\n".to_vec()),
-        Just(b"FLUSHALL\n".to_vec()),
-        Just(b"*1\r\n$8\r\nFLUSHALL\r\n".to_vec()),
-        Just(b"\xef\xbb\xbf".to_vec()),
-        prop::collection::vec(any::<u8>(), 0..8),
-    ];
+    let special: [&[u8]; 5] =
+        [b"\r\n", b"\n", b"FLUSHALL\n", b"*1\r\n$8\r\nFLUSHALL\r\n", b"\xef\xbb\xbf"];
+    let special = prop::sample::select(special.map(<[u8]>::to_vec).to_vec());
+    let piece = prop_oneof![5 => special, 1 => prop::collection::vec(any::<u8>(), 0..8)];
     prop::collection::vec(piece, 0..4).prop_map(|pieces| pieces.concat())
 }
 
-/// What may happen to a backup on its way: `None` if nothing in it is lost.
+/// What may happen to a backup on its way.
 fn ways(backup: &[u8], place: usize) -> Vec<(&'static str, Vec<u8>)> {
     let replaced = |from: &str, to: &str| {
         let text: String = backup.iter().copied().map(char::from).collect();
@@ -113,10 +114,10 @@ fn a_backup_brings_back_what_was_exported_or_is_refused() {
     let mut runner = TestRunner::new(config);
     let result = runner.run(&(data, any::<usize>(), any::<bool>()), |(data, place, messages)| {
         fill(&old, &data);
-        for (way, backup) in ways(&export(&old, messages), place) {
-            client(&new).checked(&[b"FLUSHALL"]).expect("emptied");
+        for (way, backup) in ways(&export(old.port, messages), place) {
+            new.connect().check("FLUSHALL -> +OK");
             let output = restore(&new, &backup);
-            let found = found(&new);
+            let found = found(new.port);
             if output.code == Some(0) {
                 prop_assert_eq!(&found, &data, "{}: {:?}", way, output);
             }
@@ -131,137 +132,158 @@ fn a_backup_brings_back_what_was_exported_or_is_refused() {
 }
 
 #[test]
+fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
+    require!(have_redis());
+    let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start());
+    let mut data: Data =
+        (0..2_000).map(|i| ((0, format!("key {i}").into()), vec![b'v'; i])).collect();
+    data.insert((0, (0..=255).collect()), b"\r\n*3\r\n$3\r\nSET\r\n\0\xff".to_vec());
+    data.insert((0, vec![b'k'; 65_536]), vec![b'x'; 3_000_000]);
+    data.insert((3, b"key 1".to_vec()), b"of another database".to_vec());
+    fill(&ours, &data);
+    ours.connect().check("SET deleted 1; DEL deleted -> +OK; :1");
+    for (from, to) in [(ours.port, redis.port), (ours.port, other.port), (redis.port, back.port)] {
+        redis_cli(to, "--pipe", export(from, false)).expect(0, "…errors: 0,…", "");
+        assert!(found(to) == data, "from port {from} to port {to}");
+    }
+    let only = run_kvstore(format!("export 127.0.0.1 {} --database 3", ours.port));
+    only.expect(0, "…of another database…", "exported 1 keys in …");
+    assert_eq!(only.stdout.matches("\r\nSET\r\n").count(), 1);
+}
+
+#[test]
+fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
+    require!(have_redis());
+    let (redis, ours) = (Redis::start(), Server::start(&[]));
+    let mut wire = Wire::connect(redis.port);
+    wire.check("SET session v PXAT 9999999999999; RPUSH list a -> +OK; :1");
+    wire.check("SELECT 1; SET other v -> +OK; +OK");
+    let exported = run_kvstore(format!("export 127.0.0.1 {}", redis.port));
+    exported.expect(1, "…", "…exported 2 keys in…It lacks 1 keys, 'list': …");
+    redis_cli(ours.port, "--pipe", exported.stdout).expect(0, "…errors: 0,…", "");
+    ours.connect().check("PEXPIRETIME session -> :9999999999999");
+}
+
+#[test]
+fn an_export_asks_for_values_and_their_expiry_together() {
+    let server = Server::start(&[]);
+    fill(&server, &numbered(1_000, b"it"));
+    let mut wire = server.connect();
+    wire.check("SET session v PXAT 9999999999999 -> +OK");
+    let before = wire.number("total_commands_processed");
+    let stream = run_kvstore(format!("export 127.0.0.1 {}", server.port)).success();
+    assert!(wire.number("total_commands_processed") - before < 100, "not for each key alone");
+    assert_eq!(stream.matches("\r\nSET\r\n").count(), 1_001);
+    assert_eq!(stream.matches("\r\nPXAT\r\n$13\r\n9999999999999\r\n").count(), 1);
+    let (request, reply) =
+        ("MGETPXAT session 1 none", "['v', :9999999999999, 'it', :-1, nil, :-2]");
+    wire.check(&format!("{request} -> {reply}"));
+    wire.check(&format!("MULTI; {request}; EXEC -> +OK; +QUEUED; [{reply}]"));
+}
+
+#[test]
+fn an_export_saves_what_a_node_with_a_failing_disk_shows_and_names_the_rest() {
+    let raft = &["--raft", "--election-timeout", "300"][..];
+    for (options, stale, rest) in [
+        (&[][..], "", "…It lacks 1 keys, 'key3': read-only: …"),
+        (
+            raft,
+            "--stale",
+            "…It lacks the last 1 entries of the log, because the disk of this node…",
+        ),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let server = with_little_disk(directory.path(), &[], options);
+        // So long that a snapshot of all does not fit either.
+        let (mut wire, value) = (server.connect(), "v".repeat(10_000));
+        (0..3).for_each(|number| wire.set(format!("key{number}"), &value));
+        wire.check(&format!("SET key3 {value} -> -…outcome unknown…"));
+        let output = run_kvstore(format!("export 127.0.0.1 {} {stale}", server.port));
+        output.expect(1, "…", rest);
+        assert_eq!(output.stdout.matches("\r\nkey").count(), 3, "{}", output.stderr);
+    }
+}
+
+#[test]
+fn an_export_outlasts_a_reader_that_pauses() {
+    let server = Server::start(&["--idle-timeout", "1"]);
+    let export = blocked_export(&server);
+    wait_until("its connection times out", || server.connect().number("connected_clients") == 1);
+    Output::of(export).expect(0, "…", "…exported 2000 keys in …");
+}
+
+#[test]
+fn an_export_whose_server_is_gone_says_that_it_is_incomplete() {
+    let mut server = Server::start(&[]);
+    let export = blocked_export(&server);
+    server.kill();
+    Output::of(export).expect(1, "…", "Error: the stream is incomplete: …");
+    run_kvstore(format!("export 127.0.0.1 {}", server.port)).expect(1, "", "…");
+}
+
+#[test]
+fn an_export_refuses_a_terminal() {
+    require!(have("script", "bsdutils"));
+    let server = Server::start(&[]);
+    let terminal = Terminal::of_kvstore(&format!("export localhost {}", server.port));
+    assert_like(terminal.finish(), "…leave out -t of docker exec…");
+}
+
+#[test]
 fn a_restore_leaves_out_what_has_expired_and_says_what_it_replaces() {
     let server = Server::start(&[]);
-    let mut client = client(&server);
-    client.put("setting", "dark").expect("stored");
+    server.connect().set("setting", "dark");
     // An export of 0.3 has neither a beginning nor an end.
     let old = resp(&[b"SET", b"session", b"old", b"PXAT", b"1700000000000"]);
-    let backup = [old, export(&server, false)].concat();
-    client.put("session", "of today").expect("stored");
-    let restored = restore(&server, &backup);
-    let expected = "keys written: 1 (replaced: 1), left out because they expired: 1\n";
-    assert_eq!((restored.stderr.as_str(), restored.code), (expected, Some(0)));
-    assert_eq!(client.get("session").expect("a reply").as_deref(), Some(&b"of today"[..]));
+    let backup = [old, export(server.port, false)].concat();
+    server.connect().set("session", "of today");
+    let summary = "keys written: 1 (replaced: 1), left out because they expired: 1\n";
+    restore(&server, &backup).expect(0, "…", summary);
+    server.connect().expect_value("session", "of today");
 }
 
 #[test]
 fn keys_of_a_database_that_the_target_lacks_are_named() {
     let (old, new) = (Server::start(&[]), Server::start(&["--redis-cluster"]));
-    let data = [((0, b"user".to_vec()), b"zero".to_vec()), ((3, b"user".to_vec()), b"3".to_vec())];
-    fill(&old, &data.into());
-    let backup = export(&old, false);
-    let restored = restore(&new, &backup);
-    assert_eq!(restored.code, Some(1), "{restored:?}");
-    assert!(restored.stderr.contains("1 keys, 'user': SELECT is not allowed"), "{restored:?}");
-    assert_eq!(client(&new).get("user").expect("a reply").as_deref(), Some(&b"zero"[..]));
-    // Who sends the stream as it is gets the same, because database 0 comes last.
+    old.connect().check("SET user zero; SELECT 3; SET user three -> +OK; +OK; +OK");
+    let backup = export(old.port, false);
+    restore(&new, &backup).expect(1, "…", "…1 keys, 'user': SELECT is not allowed…");
     let mut wire = new.connect();
+    wire.expect_value("user", "zero");
+    // Sending the raw stream has the same result, because database 0 comes last.
     wire.send(&backup);
     wire.ask(resp(&[b"ECHO", b"end"]), "+OK\r\n-ERR SELECT is not allowed in cluster mode\r\n");
     wire.read_until(b"end\r\n");
-    wire.ask(resp(&[b"GET", b"user"]), "$4\r\nzero\r\n");
+    wire.expect_value("user", "zero");
 }
 
-/// A restart takes what was written before from a server in memory, and nothing from one on disk.
+/// A restart loses the restored keys of a server in memory, and none of a server with a disk.
 #[test]
 fn a_restore_says_that_a_restart_has_lost_its_first_keys() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let on_disk = ["--data-dir", folder.path().to_str().expect("text")];
-    let old = Server::start(&[]);
-    fill(&old, &(0..300_u32).map(|n| ((0, n.to_string().into()), b"it".to_vec())).collect());
-    let backup = export(&old, false);
+    let (folder, old) = (tempfile::tempdir().unwrap(), Server::start(&[]));
+    let on_disk = ["--data-dir", folder.path().to_str().unwrap()];
+    fill(&old, &numbered(300, b"it"));
+    let backup = export(old.port, false);
+    let (first, rest) = backup.split_at(backup.len() / 2);
     for (options, code) in [(&[][..], 1), (&on_disk, 0)] {
         let mut new = Server::start(options);
-        let mut restore = Command::new(binary());
-        restore.args(["client", "localhost", &new.port.to_string()]).stdin(Stdio::piped());
-        let mut restore = restore.stderr(Stdio::piped()).spawn().expect("it runs");
-        let mut input = restore.stdin.take().expect("piped");
-        let (first, rest) = backup.split_at(backup.len() / 2);
-        input.write_all(first).expect("sent");
-        poll("it has begun", || (!found(&new).is_empty()).then_some(()));
+        let mut restore = spawn(&mut kvstore(format!("client localhost {}", new.port)));
+        restore.stdin.as_mut().unwrap().write_all(first).unwrap();
+        wait_until("it has begun", || !found(new.port).is_empty());
         new.kill();
         let _again = Server::start_on(new.port, options, &[]);
-        input.write_all(rest).expect("sent");
-        drop(input);
-        let output = restore.wait_with_output().expect("it ends");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{said}");
-        assert_eq!(said.contains("restore again"), code == 1, "{said}");
+        restore.stdin.take().unwrap().write_all(rest).unwrap();
+        let output = Output::of(restore);
+        output.expect(code, "…", "…");
+        assert_eq!(output.stderr.contains("restore again"), code == 1, "{output:?}");
     }
 }
 
 #[test]
 fn a_damaged_request_is_not_called_a_wrong_server() {
     let server = Server::start(&[]);
+    let reason = "…Error: the backup is damaged: a request is not as an export writes it.…";
     for damaged in ["*3\r\n$3\r\nSET\r\n12 keys so far\n", "*3\r\n$3\r\nSETTER\r\n"] {
-        let restored = restore(&server, damaged.as_bytes());
-        assert_eq!(restored.code, Some(1), "{restored:?}");
-        let reason = "Error: the backup is damaged: a request is not as an export writes it.";
-        assert!(restored.stderr.contains(reason), "{restored:?}");
+        restore(&server, damaged.as_bytes()).expect(1, "…", reason);
     }
-}
-
-#[test]
-fn an_export_whose_server_is_gone_says_that_it_is_incomplete() {
-    let mut server = Server::start(&[]);
-    fill(&server, &(0..200).map(|n| ((0, vec![n]), vec![b'x'; 50_000])).collect());
-    let mut export = Command::new(binary());
-    export.args(["export", "localhost", &server.port.to_string()]).stdout(Stdio::piped());
-    let mut export = export.stderr(Stdio::piped()).spawn().expect("it runs");
-    // It has begun, and waits until somebody reads the rest.
-    export.stdout.as_mut().expect("piped").read_exact(&mut [0; 1000]).expect("a beginning");
-    server.kill();
-    let output = export.wait_with_output().expect("it ends");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.starts_with("Error: the stream is incomplete: "), "{said}");
-}
-
-#[test]
-fn an_export_refuses_a_terminal() {
-    if !common::have("script", "bsdutils") {
-        return;
-    }
-    let server = Server::start(&[]);
-    let export = format!("{} export localhost {}", quoted(binary().display()), server.port);
-    let shown = Terminal::start(&export).finish();
-    assert!(shown.contains("leave out -t of docker exec"), "{shown}");
-}
-
-/// A server closes the connection of a client that is idle, and the client opens another one.
-#[test]
-fn a_new_connection_has_the_database_and_the_protocol_of_the_last_one() {
-    let server = Server::start(&["--idle-timeout", "1"]);
-    let mut client = client(&server);
-    client.checked(&[b"HELLO", b"3"]).expect("RESP3");
-    client.checked(&[b"SELECT", b"3"]).expect("selected");
-    client.put("user", "three").expect("stored");
-    poll("the server closes the idle connection", || {
-        let metrics = http::get(&server, "/metrics").text();
-        metrics.contains("\nkvstore_connected_clients 1\n").then_some(())
-    });
-    client.checked(&[b"FLUSHDB"]).expect("emptied");
-    let list = client.checked(&[b"CLIENT", b"LIST"]).expect("a list").value().expect("a text");
-    let list = String::from_utf8(list).expect("text");
-    assert!(list.starts_with("id=") && list.contains(" db=3"), "{list}");
-}
-
-/// As systemd stops it: what still runs when the command has ended is killed.
-#[test]
-fn a_shutdown_returns_when_the_server_has_ended() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let options = ["--data-dir", folder.path().to_str().expect("text"), "--cluster", "stop"];
-    let mut first = Server::start(&options);
-    let second = common::cluster::start(&["--cluster", "stop"], &[&first]);
-    client(&first).put("name", "Dylan").expect("stored");
-    poll("they are connected", || client(&second).get("name").ok().flatten());
-    client(&first).put("last", vec![b'x'; 20 << 20]).expect("stored");
-    let port = first.port.to_string();
-    let shut_down = ["client", "localhost", &port, "SHUTDOWN"];
-    assert_eq!(run(Command::new(binary()).args(shut_down), "").stdout, "OK\n");
-    let mut wire = second.connect();
-    wire.ask(resp(&[b"STRLEN", b"last"]), format!(":{}\r\n", 20 << 20));
-    Server::start_on(first.port, &options, &[]);
-    assert_eq!(first.exit_code(), Some(0));
 }

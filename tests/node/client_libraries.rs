@@ -2,63 +2,17 @@
 //! `.ci/run` installs them; what is missing is skipped, and said. Their programs are in
 //! `tests/clients`.
 
-use crate::common;
-
-use common::clients::{
-    PHPREDIS, drive, drive_with, have_client, have_library, have_module, limited, node, python,
-    script,
-};
-use common::cluster::{get, start, wait_for};
-use common::{Server, clients_folder, have, run};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Runs a compiler to its end.
-fn build(command: &mut Command) {
-    let output = run(command, "");
-    assert_eq!(output.code, Some(0), "{command:?}: {output:?}");
-}
-
-/// The libraries that wrap `MULTI` and `EXEC` in functions of their own report that a node with a
-/// peer refuses the transaction.
-#[test]
-#[ignore = "drives a program that a base system lacks"]
-fn a_refused_transaction_is_an_error_and_stores_nothing() {
-    let first = Server::start(&[]);
-    let second = start(&[], &[&first]);
-    wait_for(&first, second.port, "live");
-    for (program, name, library) in [
-        (python(), "one_write.py", "redis_py"),
-        (python(), "one_write.py", "valkey_glide"),
-        (node(), "one_write.mjs", "ioredis"),
-        (node(), "one_write.mjs", "node_redis"),
-        ("ruby".into(), "one_write.rb", ""),
-        ("php".into(), "one_write.php", "predis"),
-        ("php".into(), "one_write.php", "phpredis"),
-    ] {
-        let is_there = match name {
-            "one_write.py" => have_module("redis, glide_sync"),
-            "one_write.mjs" => have_client("node_modules/ioredis"),
-            "one_write.rb" => have_library(&RUBY, "ruby-redis"),
-            _ => have_library(&PHPREDIS, "php-redis") && have_library(&PREDIS, "php-predis"),
-        };
-        if !is_there {
-            continue;
-        }
-        let mut command = limited(program);
-        command.arg(script(name)).args(Some(library).filter(|library| !library.is_empty()));
-        command.args([&first.port.to_string(), "transaction"]);
-        if clients_folder().is_dir() {
-            // Node.js looks for its packages from here.
-            command.current_dir(clients_folder());
-        }
-        let output = run(&mut command, "");
-        // phpredis does not read the reply to `EXEC` if it is an error.
-        let reason = if library == "phpredis" { "error: " } else { "start all nodes with --raft" };
-        assert!(output.stdout.contains(reason), "{name} {library}: {output:?}");
-        assert_eq!(get(&first, "key"), None, "{name} {library}");
-    }
-}
+use crate::common::clients::{PHPREDIS, drive, drive_with, have_client, have_library, have_module};
+use crate::common::clients::{limited, node, python, run_with_libraries, script};
+use crate::common::cluster::{start, wait_for};
+use crate::common::{Server, clients_folder, have, listen, require, run, skip};
 
 /// A test for each library: whether it is there, and the program that drives it.
 macro_rules! libraries {
@@ -95,12 +49,11 @@ libraries! {
 #[ignore = "drives a program that a base system lacks"]
 fn hiredis() {
     let header = ["sh", "-c", "echo '#include <hiredis/hiredis.h>' | cc -x c -c -o /dev/null -"];
-    if !have("cc", "gcc") || !have_library(&header, "libhiredis-dev") {
-        return;
-    }
+    require!(have("cc", "gcc") && have_library(&header, "libhiredis-dev"));
     let folder = tempfile::tempdir().expect("a folder");
     let program = folder.path().join("hiredis");
-    build(Command::new("cc").arg("-o").arg(&program).arg(script("hiredis.c")).arg("-lhiredis"));
+    run(Command::new("cc").arg("-o").arg(&program).arg(script("hiredis.c")).arg("-lhiredis"), "")
+        .success();
     drive(&[program.as_ref()]);
 }
 
@@ -110,23 +63,18 @@ fn redigo() {
     // As Debian builds programs: its sources, no modules, no network.
     let go = |arguments: &[&str]| {
         let mut command = Command::new("go");
-        command.args(arguments).envs([
-            ("GO111MODULE", "off"),
-            ("GOPATH", "/usr/share/gocode"),
-            ("GOFLAGS", ""),
-        ]);
+        command.args(arguments).env("GO111MODULE", "off").env("GOFLAGS", "");
+        command.env("GOPATH", "/usr/share/gocode");
         command.env("GOCACHE", PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-cache"));
         command
     };
-    if !have("go", "golang-go") {
-        return;
-    }
+    require!(have("go", "golang-go"));
     if run(&mut go(&["list", "github.com/gomodule/redigo/redis"]), "").code != Some(0) {
-        return common::skip("redigo is not installed (Debian: golang-github-gomodule-redigo-dev)");
+        return skip("redigo is not installed (Debian: golang-github-gomodule-redigo-dev)");
     }
     let folder = tempfile::tempdir().expect("a folder");
     let program = folder.path().join("redigo");
-    build(go(&["build", "-o"]).arg(&program).arg(script("redigo.go")));
+    run(go(&["build", "-o"]).arg(&program).arg(script("redigo.go")), "").success();
     drive(&[program.as_ref()]);
 }
 
@@ -135,13 +83,99 @@ fn redigo() {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn fred() {
-    if !have_client("fred") {
-        return;
-    }
+    require!(have_client("fred"));
     let target = clients_folder().join("fred");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--quiet", "--locked", "--manifest-path"]).arg(script(".fred/Cargo.toml"));
-    build(cargo.arg("--target-dir").arg(&target));
+    run(cargo.arg("--target-dir").arg(&target), "").success();
     // It sends the password as a word of a line, so a space in it would end it.
     drive_with("secret", &[target.join("debug/drive-fred").as_ref()]);
+}
+
+// ---- One write that fails ----
+
+/// Calls a test for each installed library, with its name and a function that writes once through
+/// it. That takes a port and a mode of `tests/clients/one_write.*`, and returns what was printed.
+fn for_each_library(test: impl Fn(&str, &dyn Fn(u16, &str) -> String)) {
+    for (is_there, library, program, file) in [
+        (have_module("redis"), "redis_py", python(), "one_write.py"),
+        (have_module("glide_sync"), "valkey_glide", python(), "one_write.py"),
+        (have_client("node_modules/ioredis"), "ioredis", node(), "one_write.mjs"),
+        (have_client("node_modules/redis"), "node_redis", node(), "one_write.mjs"),
+        (have_library(&RUBY, "ruby-redis"), "redis_rb", "ruby".into(), "one_write.rb"),
+        (have_library(&PREDIS, "php-predis"), "predis", "php".into(), "one_write.php"),
+        (have_library(&PHPREDIS, "php-redis"), "phpredis", "php".into(), "one_write.php"),
+    ] {
+        let write = |port: u16, mode: &str| {
+            let mut command = limited(&program);
+            // Ruby's script drives one library, and takes no name.
+            command.arg(script(file)).args((library != "redis_rb").then_some(library));
+            command.arg(port.to_string()).args(mode.split_whitespace());
+            run_with_libraries(&mut command).success()
+        };
+        if is_there {
+            test(library, &write);
+        }
+    }
+}
+
+/// The libraries wrap `MULTI` and `EXEC` in functions of their own. A node with a peer executes
+/// such a transaction of plain writes, and a node at its memory limit refuses it.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn a_refused_transaction_is_an_error_and_stores_nothing() {
+    let (first, full) = (Server::start(&[]), Server::start(&["--max-memory", "1MiB"]));
+    let second = start(&[], &[&first]);
+    wait_for(&first, second.port, "live");
+    full.fill_memory();
+    for_each_library(|library, write| {
+        assert_eq!(write(first.port, "transaction"), "OK\n", "{library}");
+        assert_eq!(first.connect().query("DEL key"), ":1", "{library}");
+        let said = write(full.port, "transaction");
+        // phpredis does not read the reply to `EXEC` if it is an error.
+        let has_reason = said.contains("memory") || library == "phpredis";
+        assert!(said.contains("error: ") && has_reason, "{library}: {said}");
+        assert_eq!(full.connect().query("GET key"), "nil", "{library}");
+    });
+}
+
+/// Runs a client through a proxy that closes the connection instead of the reply to the first
+/// write. Returns the client's result, and how many writes reached the server.
+fn with_a_lost_reply<T>(client: impl FnOnce(u16) -> T) -> (T, usize) {
+    let (server, writes) = (Server::start(&[]), Arc::new(AtomicUsize::new(0)));
+    let (port, counter) = (server.port, Arc::clone(&writes));
+    let proxy = listen(move |mut client| {
+        let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let mut bytes = [0; 65_536];
+        while let Ok(len @ 1..) = client.read(&mut bytes) {
+            server.write_all(&bytes[..len]).unwrap();
+            let is_write = bytes[..len].windows(5).any(|it| it.eq_ignore_ascii_case(b"\nSET\r"));
+            let len = server.read(&mut bytes).unwrap();
+            let is_lost = is_write && counter.fetch_add(1, Ordering::SeqCst) == 0;
+            if is_lost || client.write_all(&bytes[..len]).is_err() {
+                return;
+            }
+        }
+    });
+    (client(proxy), writes.load(Ordering::SeqCst))
+}
+
+/// Some libraries send a write again when its reply is lost. It may then happen twice, with another
+/// client's write in between. `src/book/consensus.md` says how to turn that off in each.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn a_write_without_a_reply_is_not_repeated_with_the_documented_settings() {
+    for_each_library(|library, write| {
+        let (said, writes) = with_a_lost_reply(|port| write(port, ""));
+        assert!(said.contains("error:") && writes == 1, "{library}: {writes} writes, {said}");
+        if ["redis_py", "ioredis", "redis_rb"].contains(&library) {
+            let by_default = with_a_lost_reply(|port| write(port, "default"));
+            assert_eq!(by_default, ("OK\n".into(), 2), "{library} repeats it by default");
+        }
+    });
+    let (result, writes) = with_a_lost_reply(|port| {
+        let mut connection = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
+        redis::cmd("SET").arg("key").arg("v").exec(&mut connection)
+    });
+    assert!(result.is_err() && writes == 1, "the crate `redis`: {writes} writes, {result:?}");
 }

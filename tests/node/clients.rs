@@ -1,232 +1,156 @@
 //! Redis's own tools and the `redis` crate, against a server of its own each, with and without a
 //! password.
 
-use crate::common;
-
-use common::clients::{PASSWORD, limited, server_with_password};
-use common::redis::Redis;
-use common::{Output, Server, have, resp, run};
 use kvstore::command::TABLE;
 use redis::{RedisResult, Value};
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
 
-/// Runs `redis-cli` against the server.
-fn redis_cli(server: &Server, arguments: &[&str], input: impl AsRef<[u8]>) -> Output {
-    let mut command = limited("redis-cli");
-    command.args(["-p", &server.port.to_string()]);
-    command.args(arguments);
-    run(&mut command, input)
-}
-
-fn have_redis_tools() -> bool {
-    have("redis-cli", "redis-tools")
-}
+use crate::common::clients::{PASSWORD, limited, redis_cli, script, server_with_password};
+use crate::common::redis::{Redis, have_redis};
+use crate::common::{Program, SOON, Server, Wire, assert_like, have, lines_of, request, require};
+use crate::common::{run, spawn, wait_until, words};
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_cli_one_shot() {
-    if !have_redis_tools() {
-        return;
-    }
+    require!(have_redis());
     let server = Server::start(&[]);
     for version in ["-2", "-3"] {
         for (arguments, printed) in [
-            (&["set", "name", "Dylan"][..], "OK\n"),
-            (&["get", "name"], "Dylan\n"),
-            (&["get", "nobody"], "\n"),
-            (&["mget", "name", "nobody"], "Dylan\n\n"),
-            (&["del", "name", "nobody"], "1\n"),
-            (&["exists", "name"], "0\n"),
-            (&["echo", "two words"], "two words\n"),
-            (&["--no-raw", "get", "nobody"], "(nil)\n"),
+            ("set name Dylan", "OK\n"),
+            ("get name", "Dylan\n"),
+            ("get nobody", "\n"),
+            ("mget name nobody", "Dylan\n\n"),
+            ("del name nobody", "1\n"),
+            ("exists name", "0\n"),
+            ("echo 'two words'", "two words\n"),
+            ("--no-raw get nobody", "(nil)\n"),
         ] {
-            let output = redis_cli(&server, &[&[version], arguments].concat(), "");
-            assert_eq!(
-                (output.stdout.as_str(), output.stderr.as_str(), output.code),
-                (printed, "", Some(0)),
-                "{version} {arguments:?}"
-            );
+            redis_cli(server.port, &format!("{version} {arguments}"), "").expect(0, printed, "");
         }
     }
     // A value from standard input, bytes and all.
-    assert_eq!(redis_cli(&server, &["-x", "set", "file"], b"a\0b\r\n").stdout, "OK\n");
-    assert_eq!(redis_cli(&server, &["strlen", "file"], "").stdout, "5\n");
+    redis_cli(server.port, "-x set file", "a\0b\r\n").expect(0, "OK\n", "");
+    server.connect().expect_value("file", "a\0b\r\n");
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_cli_interactive_in_a_terminal() {
-    if !have_redis_tools() || !have("expect", "expect") {
-        return;
-    }
+    require!(have_redis() && have("expect", "expect"));
     let server = Server::start(&[]);
-    let script = common::repository().join("tests/clients/redis_cli.exp");
     for version in ["-2", "-3"] {
-        let mut expect = limited("expect");
-        expect.arg(&script).args([&server.port.to_string(), version]);
-        let output = run(&mut expect, "");
-        assert_eq!(output.code, Some(0), "{}{}", output.stdout, output.stderr);
+        let arguments = [&server.port.to_string(), version];
+        run(limited("expect").arg(script("redis_cli.exp")).args(arguments), "").success();
     }
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_cli_mass_insertion_and_scan() {
-    if !have_redis_tools() {
-        return;
-    }
+    require!(have_redis());
     let server = Server::start(&[]);
-    let mut commands = Vec::new();
-    for number in 0..10_000 {
-        let key = format!("key:{number}");
-        commands.extend(resp(&[b"SET", key.as_bytes(), &[b'x'; 64]]));
-    }
-    let output = redis_cli(&server, &["--pipe"], &commands);
-    assert!(output.stdout.ends_with("errors: 0, replies: 10000\n"), "{output:?}");
-    assert_eq!(output.code, Some(0));
-    assert_eq!(redis_cli(&server, &["dbsize"], "").stdout, "10000\n");
-
-    let sorted_lines = |output: Output| {
-        let mut lines: Vec<String> = output.stdout.lines().map(String::from).collect();
-        lines.sort();
-        lines
-    };
     let mut keys: Vec<String> = (0..10_000).map(|number| format!("key:{number}")).collect();
+    let set = |key| request(&format!("SET {key} {key:x<64}"));
+    let stream: Vec<u8> = keys.iter().flat_map(set).collect();
+    redis_cli(server.port, "--pipe", stream).expect(0, "…errors: 0, replies: 10000\n", "");
+    let scan = |options| {
+        let listed = redis_cli(server.port, options, "").success();
+        let mut keys: Vec<String> = listed.lines().map(String::from).collect();
+        keys.sort();
+        keys
+    };
     keys.sort();
-    assert_eq!(sorted_lines(redis_cli(&server, &["--scan"], "")), keys);
+    assert_eq!(scan("--scan"), keys);
     keys.retain(|key| key.len() == "key:42".len() && key.ends_with('7'));
-    assert_eq!(sorted_lines(redis_cli(&server, &["--scan", "--pattern", "key:?7"], "")), keys);
-
+    assert_eq!(scan("--scan --pattern key:?7"), keys);
     // An error among the replies is counted, and does not stop the rest.
-    let mixed = [resp(&[b"NONSENSE"]), resp(&[b"SET", b"after", b"v"])].concat();
-    let output = redis_cli(&server, &["--pipe"], mixed);
-    assert!(output.stdout.ends_with("errors: 1, replies: 2\n"), "{output:?}");
+    let mixed = redis_cli(server.port, "--pipe", request("NONSENSE; SET after v"));
+    assert_like(mixed.stdout, "…errors: 1, replies: 2\n");
 }
 
 #[test]
-#[ignore = "drives a program that a base system lacks"]
 fn redis_cli_stat_shows_a_line_per_interval() {
-    if !have_redis_tools() {
-        return;
-    }
+    require!(have_redis());
     let server = Server::start(&[]);
-    server.connect().ask(resp(&[b"SET", b"k", b"v"]), b"+OK\r\n");
+    server.connect().check("MSET a 1 b 2 -> +OK");
     // Without a terminal it would collect its lines before it prints them: stdbuf.
-    let mut stat = limited("stdbuf")
-        .args(["-oL", "redis-cli", "-p", &server.port.to_string()])
-        .args(["--stat", "-i", "0.1"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("redis-cli runs");
-    let lines = BufReader::new(stat.stdout.take().expect("piped")).lines();
-    let rows: Vec<String> = lines
-        .map_while(Result::ok)
-        .filter(|line| line.starts_with(|first: char| first.is_ascii_digit()))
-        .take(3)
-        .collect();
-    // Ends `timeout` alone; redis-cli ends by the pipe that nobody reads any more.
-    stat.kill().expect("it still runs");
-    stat.wait().expect("it ends");
-    assert_eq!(rows.len(), 3, "{rows:?}");
-    for row in rows {
-        let columns: Vec<&str> = row.split_whitespace().collect();
-        // keys, memory, clients (its own connection), blocked, requests
-        assert_eq!((columns[0], columns[2], columns[3]), ("1", "1", "0"), "{row}");
-    }
+    let mut stat = std::process::Command::new("stdbuf");
+    stat.args(["-oL", "redis-cli", "--stat", "-i", "0.1", "-p", &server.port.to_string()]);
+    let mut stat = Program(spawn(&mut stat));
+    // Keys, memory, clients and blocked clients. At first, the client above may still count.
+    let is_right = |row: &String| matches!(words(row)[..], ["2", mem, "1", "0", ..] if mem != "0B");
+    let rows = lines_of(stat.0.stdout.take()).take(100).inspect(|row| println!("{row}"));
+    assert_eq!(rows.filter(is_right).take(3).count(), 3);
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_cli_with_right_wrong_and_no_password() {
-    if !have_redis_tools() {
-        return;
-    }
+    require!(have_redis());
     let server = server_with_password();
     for version in ["-2", "-3"] {
-        let right = redis_cli(&server, &[version, "-a", PASSWORD, "set", "k", "v"], "");
-        assert_eq!((right.stdout.as_str(), right.code), ("OK\n", Some(0)), "{right:?}");
+        let cli = |arguments: &str| redis_cli(server.port, &format!("{version} {arguments}"), "");
+        cli(&format!("-a '{PASSWORD}' set k v")).expect(0, "OK\n", "…");
         // It goes on after a failed AUTH, so the commands themselves must fail.
-        let wrong = redis_cli(&server, &[version, "-a", "wrong", "set", "k", "x"], "");
-        assert!(wrong.stderr.contains("WRONGPASS"), "{wrong:?}");
-        assert!(wrong.stdout.starts_with("NOAUTH"), "{wrong:?}");
-        let none = redis_cli(&server, &[version, "get", "k"], "");
-        assert!(none.stdout.starts_with("NOAUTH"), "{none:?}");
-        let kept = redis_cli(&server, &[version, "-a", PASSWORD, "get", "k"], "");
-        assert_eq!(kept.stdout, "v\n");
+        let wrong = cli("-a wrong set k x");
+        assert_like(wrong.stdout + &wrong.stderr, "NOAUTH…WRONGPASS…");
+        assert_like(cli("get k").stdout, "NOAUTH…");
+        cli(&format!("-a '{PASSWORD}' get k")).expect(0, "v\n", "…");
     }
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_benchmark_with_and_without_pipelining() {
-    if !have("redis-benchmark", "redis-tools") {
-        return;
-    }
+    require!(have_redis());
     let (open, closed) = (Server::start(&[]), server_with_password());
     for (server, options) in [
-        (&open, &["-P", "1"][..]),
-        (&open, &["-P", "16"]),
-        (&open, &["-P", "16", "-3"]),
-        (&open, &["-P", "16", "--threads", "2"]),
-        (&closed, &["-P", "16", "-a", PASSWORD]),
+        (&open, "-P 1"),
+        (&open, "-P 16"),
+        (&open, "-P 16 -3"),
+        (&open, "-P 16 --threads 2"),
+        (&closed, &format!("-P 16 -a '{PASSWORD}'")),
     ] {
-        let mut benchmark = limited("redis-benchmark");
-        benchmark.args(["-p", &server.port.to_string(), "-t", "set,get"]);
-        benchmark.args(["-n", "5000", "-r", "1000", "-c", "20", "-d", "64", "--csv"]);
-        let output = run(benchmark.args(options), "");
-        // The rows of the two tests, each with its requests per second.
-        let rates: Vec<f64> = ["\"SET\",\"", "\"GET\",\""]
-            .iter()
-            .filter_map(|start| {
-                let row = output.stdout.lines().find_map(|row| row.strip_prefix(start))?;
-                row.split('"').next()?.parse().ok()
-            })
-            .collect();
-        assert!(
-            output.code == Some(0) && rates.len() == 2 && rates.iter().all(|rate| *rate > 0.0),
-            "{options:?}: {output:?}"
-        );
+        let load = format!("-p {} -t set,get -n 5000 -r 1000 -c 20 -d 64 --csv", server.port);
+        let output = run(limited("redis-benchmark").args(words(&load)).args(words(options)), "");
+        output.expect(0, "…\n\"SET\",…\n\"GET\",…", "…");
+        // The rows of the two tests have requests per second in their second column.
+        let rate = |row: &str| row.split('"').nth(3).unwrap().parse::<f64>().unwrap();
+        assert!(output.stdout.lines().skip(1).all(|row| rate(row) > 0.0), "{output:?}");
         // Nothing but warnings of known kinds: an error reply would show here.
-        assert!(!output.stderr.contains("rror"), "{options:?}: {output:?}");
+        assert!(!output.stderr.contains("rror"), "{options}: {output:?}");
     }
 }
 
-/// The `redis` crate's connection for a URL like `redis://:password@host/?protocol=resp3`.
-fn crate_connection(
-    server: &Server,
-    password: &str,
-    version: &str,
-) -> RedisResult<redis::Connection> {
-    let address = server.address();
-    let url = format!("redis://:{password}@{address}/?protocol={version}");
+/// A connection of the `redis` crate, in RESP2 or RESP3. An empty password is none.
+fn connect(port: u16, password: &str, version: u8) -> RedisResult<redis::Connection> {
+    let url = format!("redis://:{password}@127.0.0.1:{port}/?protocol=resp{version}");
     let url = url.replace("//:@", "//").replace(' ', "%20");
-    let connection = redis::Client::open(url)?.get_connection_with_timeout(common::SOON)?;
-    connection.set_read_timeout(Some(common::SOON))?;
+    let connection = redis::Client::open(url)?.get_connection_with_timeout(SOON)?;
+    connection.set_read_timeout(Some(SOON))?;
     Ok(connection)
+}
+
+/// One request on a connection of its own.
+fn ask(port: u16, password: &str, version: u8, request: &str) -> RedisResult<Value> {
+    redis::Cmd::new().arg(words(request)).query(&mut connect(port, password, version)?)
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
-fn the_redis_crate() {
-    for (server, password) in [(Server::start(&[]), ""), (server_with_password(), PASSWORD)] {
-        for version in ["resp2", "resp3"] {
-            let mut connection = crate_connection(&server, password, version).expect("connects");
-            use_the_crate(&mut connection).unwrap_or_else(|error| panic!("{version}: {error}"));
-        }
-        if !password.is_empty() {
-            for version in ["resp2", "resp3"] {
-                for wrong in ["wrong", ""] {
-                    let error = crate_connection(&server, wrong, version)
-                        .and_then(|mut connection| redis::cmd("GET").arg("k").exec(&mut connection))
-                        .expect_err("no right password");
-                    let refused = error.kind() == redis::ErrorKind::AuthenticationFailed
-                        || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"));
-                    assert!(refused, "{version} '{wrong}': {error:?}");
-                }
-            }
+fn the_redis_crate() -> RedisResult<()> {
+    let (open, closed) = (Server::start(&[]), server_with_password());
+    for version in [2, 3] {
+        use_the_crate(&mut connect(open.port, "", version)?)?;
+        use_the_crate(&mut connect(closed.port, PASSWORD, version)?)?;
+        for wrong in ["wrong", ""] {
+            let error = ask(closed.port, wrong, version, "GET k").expect_err("no right password");
+            let refused = error.kind() == redis::ErrorKind::AuthenticationFailed
+                || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"));
+            assert!(refused, "RESP{version} '{wrong}': {error:?}");
         }
     }
+    Ok(())
 }
 
 fn use_the_crate(connection: &mut redis::Connection) -> RedisResult<()> {
@@ -278,67 +202,35 @@ fn shape(value: &Value) -> String {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn the_answers_about_a_cluster_have_the_shapes_of_redis() {
-    if !have("redis-server", "redis-server") {
-        return;
-    }
+    const SAME_SHAPE: &str = "CLUSTER SLOTS; CLUSTER SHARDS; CLUSTER NODES; CLUSTER INFO; \
+        CLUSTER MYID; CLUSTER COUNTKEYSINSLOT 1; ASKING; ROLE; INFO server keyspace; CLIENT INFO; \
+        CLIENT LIST; CONFIG RESETSTAT";
+    const SAME_REPLY: &str = "CLUSTER KEYSLOT a{b}c; CLUSTER COUNTKEYSINSLOT 16384; \
+        CLUSTER COUNTKEYSINSLOT x; SELECT 0; SELECT abc; SCAN '' MATCH nobody COUNT 1000";
+    const SAME_KEYS: &str = "MSET a b c d; DEL a b; EVAL 'return 1' 2 a b c; \
+        EVAL 'return 1' many a; EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 3 a; GET a b; \
+        PING a; NOSUCH a";
+    require!(have_redis());
     let redis = Redis::start_with(&["--cluster-enabled", "yes"]);
     let server = Server::start(&["--redis-cluster"]);
-    let ask = |port: u16, version: u8, words: &[&str]| -> RedisResult<Value> {
-        let url = format!("redis://127.0.0.1:{port}/?protocol=resp{version}");
-        let mut connection = redis::Client::open(url)?.get_connection()?;
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut connection)
-    };
-    let all_slots = ["CLUSTER", "ADDSLOTSRANGE", "0", "16383"];
-    ask(redis.port, 2, &all_slots).expect("a cluster of one node");
-    common::poll("Redis serves", || {
-        let state = ask(redis.port, 2, &["CLUSTER", "INFO"]).expect("a state");
-        format!("{state:?}").contains("cluster_state:ok").then_some(())
-    });
-    for question in [
-        &["CLUSTER", "SLOTS"][..],
-        &["CLUSTER", "SHARDS"],
-        &["CLUSTER", "NODES"],
-        &["CLUSTER", "INFO"],
-        &["CLUSTER", "MYID"],
-        &["CLUSTER", "COUNTKEYSINSLOT", "1"],
-        &["ASKING"],
-        &["ROLE"],
-        &["INFO", "server", "keyspace"],
-        &["CLIENT", "INFO"],
-        &["CLIENT", "LIST"],
-        &["CONFIG", "RESETSTAT"],
-    ] {
-        for version in [2, 3] {
-            let [ours, theirs] = [server.port, redis.port]
-                .map(|port| shape(&ask(port, version, question).expect("an answer")));
-            assert_eq!(ours, theirs, "{question:?}, RESP{version}");
-        }
+    let mut wire = Wire::connect(redis.port);
+    wire.check("CLUSTER ADDSLOTSRANGE 0 16383 -> +OK");
+    wait_until("Redis serves", || wire.query("CLUSTER INFO").contains("cluster_state:ok"));
+    let ports = [server.port, redis.port];
+    let both = |version, request: &str| ports.map(|port| ask(port, "", version, request));
+    for (request, version) in SAME_SHAPE.split("; ").flat_map(|it| [(it, 2), (it, 3)]) {
+        let [ours, theirs] = both(version, request).map(|reply| shape(&reply.unwrap()));
+        assert_eq!(ours, theirs, "{request}, RESP{version}");
     }
-    for question in [
-        &["CLUSTER", "KEYSLOT", "a{b}c"][..],
-        &["CLUSTER", "COUNTKEYSINSLOT", "16384"],
-        &["CLUSTER", "COUNTKEYSINSLOT", "x"],
-        &["SELECT", "0"],
-        &["SELECT", "abc"],
-        &["COMMAND", "GETKEYS", "MSET", "a", "b", "c", "d"],
-        &["COMMAND", "GETKEYS", "DEL", "a", "b"],
-        &["COMMAND", "GETKEYS", "EVAL", "return 1", "2", "a", "b", "c"],
-        &["COMMAND", "GETKEYS", "EVAL", "return 1", "many", "a"],
-        &["SCAN", "", "MATCH", "nobody", "COUNT", "1000"],
-        &["COMMAND", "GETKEYS", "EVALSHA", "e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "3", "a"],
-        &["COMMAND", "GETKEYS", "GET", "a", "b"],
-        &["COMMAND", "GETKEYS", "PING", "a"],
-        &["COMMAND", "GETKEYS", "NOSUCH", "a"],
-    ] {
-        let [ours, theirs] =
-            [server.port, redis.port].map(|port| format!("{:?}", ask(port, 2, question)));
-        assert_eq!(ours, theirs, "{question:?}");
+    let keys = SAME_KEYS.split("; ").map(|request| format!("COMMAND GETKEYS {request}"));
+    for request in SAME_REPLY.split("; ").map(String::from).chain(keys) {
+        let [ours, theirs] = both(2, &request).map(|reply| format!("{reply:?}"));
+        assert_eq!(ours, theirs, "{request}");
     }
     // Flags, and where the keys are, by which cluster clients choose the node.
     for row in TABLE {
-        let [ours, theirs] = [server.port, redis.port].map(|port| {
-            let rows = ask(port, 2, &["COMMAND", "INFO", row.name]).expect("an answer");
-            let Value::Array(rows) = rows else { panic!("{rows:?}") };
+        let [ours, theirs] = both(2, &format!("COMMAND INFO {}", row.name)).map(|rows| {
+            let Ok(Value::Array(rows)) = rows else { panic!("{rows:?}") };
             let Value::Array(row) = &rows[0] else { return None };
             let flags = format!("{:?}", row[2]);
             let flags = ["write", "readonly"].map(|flag| flags.contains(flag));
@@ -351,17 +243,14 @@ fn the_answers_about_a_cluster_have_the_shapes_of_redis() {
 /// Clients read the rows of `COMMAND` by position: ten fields each, and help texts for the hints.
 #[test]
 #[ignore = "drives a program that a base system lacks"]
-fn the_command_table_as_clients_read_it() {
+fn the_command_table_as_clients_read_it() -> RedisResult<()> {
     let server = Server::start(&[]);
-    for version in ["resp2", "resp3"] {
-        let mut connection = crate_connection(&server, "", version).expect("connects");
-        let rows: Vec<Vec<Value>> = redis::cmd("COMMAND").query(&mut connection).expect("rows");
-        let count: usize =
-            redis::cmd("COMMAND").arg("COUNT").query(&mut connection).expect("a number");
-        assert_eq!(rows.len(), count);
+    for version in [2, 3] {
+        let ask = |request| ask(server.port, "", version, request);
+        let rows: Vec<Vec<Value>> = redis::from_redis_value(ask("COMMAND")?)?;
+        assert_eq!(ask("COMMAND COUNT")?, Value::Int(rows.len() as i64));
         assert!(rows.iter().all(|row| row.len() == 10), "{rows:?}");
-        let docs: Value =
-            redis::cmd("COMMAND").arg(&["DOCS", "MSET"]).query(&mut connection).expect("docs");
-        assert!(common::short(&docs).contains("mset"), "{docs:?}");
+        assert_like(format!("{:?}", ask("COMMAND DOCS MSET")?), "…mset…");
     }
+    Ok(())
 }

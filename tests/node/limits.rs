@@ -1,200 +1,129 @@
 //! Every limit at a real socket: what happens when it is reached, and that others do not notice.
 
-use crate::common;
-
-use common::{SOON, Server, Wire, cpu_time, descriptors, poll, resp};
-use kvstore::config::{Configuration, Limits};
-use kvstore::node::Node;
-use kvstore::random::Random;
-use kvstore::server::NodeServer;
 use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const MIB: usize = 1024 * 1024;
+use kvstore::config::{Configuration, Limits};
+use kvstore::random::Random;
+use kvstore::store::digest::{key_hash, shard_of};
 
-/// A server in this process with limits of its own; its port.
-fn serve(limits: Limits) -> u16 {
-    let configuration = Configuration { port: 0, limits, ..Configuration::default() };
-    NodeServer::start(Node::new(configuration)).expect("it starts").address.port()
+use crate::common::{
+    self, MIB, SOON, Server, Wire, assert_like, cpu_time, descriptors, disk, have,
+};
+use crate::common::{request, require, resident_bytes, resp, run, wait_until};
+
+/// A server in this process with some limits changed. Returns its port.
+fn serve(change: impl FnOnce(&mut Limits)) -> u16 {
+    let mut configuration = Configuration::default();
+    change(&mut configuration.limits);
+    common::serve(configuration)
 }
 
 #[test]
 fn keys_have_1_to_65536_bytes() {
     let server = Server::start(&[]);
-    let mut wire = server.connect();
-    let (longest, too_long) = (vec![b'k'; 65_536], vec![b'k'; 65_537]);
-    wire.ask(resp(&[b"SET", &longest, b"v"]), "+OK\r\n");
-    wire.ask(resp(&[b"GET", &longest]), "$1\r\nv\r\n");
-    wire.ask(resp(&[b"SET", &too_long, b"v"]), "-ERR key too long: 65537 bytes, at most 65536\r\n");
-    let mut lines = server.connect();
-    let line = |key: &[u8]| [b"GET ", key, b"\n"].concat();
-    lines.ask(line(&longest), "v\n");
-    lines.ask(line(&too_long), "ERROR key too long: 65537 bytes, at most 65536\n");
-    lines.ask("PUT  v\n", "ERROR key is empty\n");
-    lines.ask("PING\n", "PONG\n");
+    let (key, too_long) = ("k".repeat(65_536), "key too long: 65537 bytes, at most 65536");
+    server.connect().check(&format!("SET {key} v; GET {key} -> +OK; 'v'"));
+    server.connect().check(&format!("SET {key}k v -> -ERR {too_long}"));
+    let replies = format!("v\nERROR {too_long}\nERROR key is empty\nPONG\n");
+    server.connect().ask(format!("GET {key}\nGET {key}k\nPUT  v\nPING\n"), replies);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
 fn values_have_at_most_64_mib() {
-    let server = Server::start(&[]);
-    let longest = vec![b'v'; 64 * MIB];
+    let (server, longest) = (Server::start(&[]), "v".repeat(64 * MIB));
     let mut wire = server.connect();
-    wire.ask(resp(&[b"SET", b"k", &longest]), "+OK\r\n");
-    wire.ask(resp(&[b"STRLEN", b"k"]), ":67108864\r\n");
-    wire.send(resp(&[b"GET", b"k"]));
-    wire.expect("$67108864\r\n");
-    wire.expect([&longest[..], b"\r\n"].concat());
+    wire.set("k", &longest);
+    wire.check("STRLEN k -> :67108864");
+    wire.expect_value("k", &longest);
     // In RESP the length alone is refused, before anything follows it.
-    wire.ask(
-        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108865\r\n",
-        "-ERR Protocol error: invalid bulk length\r\n",
-    );
-    assert_eq!(wire.rest(), b"");
+    let refused = wire.last_words("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108865\r\n");
+    assert_eq!(refused, "-ERR Protocol error: invalid bulk length\r\n");
     // A line shows its length only at its end: the value is refused and the connection goes on.
     let mut lines = server.connect();
-    lines.ask(
-        [b"PUT k ", &longest[..], b"v\n"].concat(),
-        "ERROR value too long: 67108865 bytes, at most 67108864\n",
-    );
-    lines.ask([b"PUT k2 ", &longest[..], b"\n"].concat(), "OK\n");
-    lines.ask("STRLEN k2\n", "67108864\n");
+    let refused = lines.call_line(format!("PUT k {longest}v"));
+    assert_eq!(refused, "ERROR value too long: 67108865 bytes, at most 67108864");
+    lines.ask(format!("PUT k2 {longest}\nSTRLEN k2\n"), "OK\n67108864\n");
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
 fn a_transaction_deletes_no_more_keys_than_a_frame_of_the_log_has_room_for() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(&[&format!("--data-dir={}", folder.path().display())]);
+    let folder = tempfile::tempdir().unwrap();
+    let server = disk::start(folder.path(), &[]);
     let mut wire = server.connect();
-    for number in 0..2_048 {
-        let key = format!("{number:065535}");
-        wire.ask(resp(&[b"SET", key.as_bytes(), b""]), "+OK\r\n");
-    }
-    wire.ask("*1\r\n$5\r\nMULTI\r\n*1\r\n$8\r\nFLUSHALL\r\n", "+OK\r\n+QUEUED\r\n");
-    wire.ask(
-        "*1\r\n$4\r\nEXEC\r\n",
-        "-ERR a transaction cannot delete so many keys; say FLUSHALL outside of it (not \
-         stored)\r\n",
-    );
-    wire.ask("*1\r\n$6\r\nDBSIZE\r\n", ":2048\r\n");
-    wire.ask("*1\r\n$8\r\nFLUSHALL\r\n", "+OK\r\n");
-    wire.ask("*1\r\n$6\r\nDBSIZE\r\n", ":0\r\n");
+    (0..2_048).for_each(|number| wire.set(format!("{number:065535}"), ""));
+    let refusal = "a transaction cannot delete so many keys; say FLUSHALL outside of it";
+    wire.check(&format!("MULTI; FLUSHALL; EXEC -> +OK; +QUEUED; -ERR {refusal} (not stored)"));
+    wire.check("DBSIZE; FLUSHALL; DBSIZE -> :2048; +OK; :0");
 }
 
 #[test]
 fn a_line_has_a_limit() {
     let server = Server::start(&[]);
-    let mut wire = server.connect();
-    let line = vec![b'x'; 64 * MIB + 128 * 1024 + 1];
-    let _ = wire.stream.write_all(&line);
-    assert_eq!(wire.line(), "ERROR line too long: at most 67239936 bytes");
-    assert_eq!(wire.rest(), b"");
-    assert!(server.log().lines().all(|line| !line.contains("panic")));
+    let said = server.connect().last_words(vec![b'x'; 64 * MIB + 128 * 1024 + 1]);
+    assert_eq!(said, "ERROR line too long: at most 67239936 bytes\n");
+    assert!(!server.log().contains("panic"));
+}
+
+#[test]
+fn a_full_store_is_full_after_a_restart() {
+    let (directory, value) = (tempfile::tempdir().unwrap(), "x".repeat(100_000));
+    for (run, room) in [("first", 10), ("second", 0)] {
+        let server = disk::start(directory.path(), &["--max-memory", "1MiB"]);
+        let is_refused = |key| server.connect().query(&format!("SET {run}{key} {value}")) != "+OK";
+        assert_eq!((0..20).position(is_refused), Some(room));
+    }
 }
 
 #[test]
 fn resp_lengths_are_checked_before_anything_is_allocated() {
     let mut server = Server::start(&[]);
-    for (bytes, reply) in [
-        ("*1048577\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
-        ("*99999999999999999999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
-        ("*1\r\n$99999999999\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
-        ("*1\r\n$-1\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
-        ("*1\r\n:5\r\n", "-ERR Protocol error: expected '$', got ':'\r\n"),
-        (
-            "$5\r\nhello\r\n",
-            "-ERR Protocol error: a request starts with '*' (RESP) or a letter (lines, HTTP), not \
-             with '$'\r\n",
-        ),
-        (
-            "\x16\x03\x01",
-            "-ERR Protocol error: this looks like TLS, which is not spoken here; \
-             connect without it\r\n",
-        ),
+    for (bytes, error) in [
+        ("*1048577\r\n", "invalid multibulk length"),
+        ("*99999999999999999999999\r\n", "invalid multibulk length"),
+        ("*1\r\n$99999999999\r\n", "invalid bulk length"),
+        ("*1\r\n$-1\r\n", "invalid bulk length"),
+        ("*1\r\n:5\r\n", "expected '$', got ':'"),
+        ("$1\r\nx\r\n", "a request starts with '*' (RESP) or a letter (lines, HTTP), not with '$'"),
+        ("\x16\x03\x01", "this looks like TLS, which is not spoken here; connect without it"),
     ] {
-        let mut wire = server.connect();
-        wire.ask(bytes, reply);
-        assert_eq!(wire.rest(), b"");
+        assert_eq!(server.connect().last_words(bytes), format!("-ERR Protocol error: {error}\r\n"));
     }
-    let before = common::resident_bytes(server.pid());
+    let before = resident_bytes(server.pid());
     let mut waiting: Vec<Wire> = (0..20).map(|_| server.connect()).collect();
     waiting.iter_mut().for_each(|wire| wire.send("*1048576\r\n$67108864\r\n"));
     waiting[19].send("x");
-    server.connect().ask("PING\n", "PONG\n");
-    assert!(
-        common::resident_bytes(server.pid()) < before + 16 * MIB as u64,
-        "announced lengths cost nothing"
-    );
+    server.connect().check("PING -> +PONG");
+    assert!(resident_bytes(server.pid()) < before + 16 * MIB as u64, "lengths cost no memory");
     assert!(server.is_running());
 }
 
 #[test]
-fn before_the_password_little_is_read() {
-    let server = Server::start_on(0, &[], &[("KVSTORE_PASSWORD", "secret")]);
-    let refused = "-NOAUTH Authentication required.\r\n";
-    for bytes in [&b"*11\r\n"[..], b"*2\r\n$3\r\nGET\r\n$16385\r\n"] {
-        let mut wire = server.connect();
-        wire.ask(bytes, refused);
-        assert_eq!(wire.rest(), b"");
-    }
-    let mut lines = server.connect();
-    let _ = lines.stream.write_all(&[b'x'; 16 * 1024 + 1]);
-    lines.expect("ERROR Authentication required.\n");
-    assert_eq!(lines.rest(), b"");
-    // Within the limits the connection goes on.
-    let mut wire = server.connect();
-    wire.ask(resp(&[b"GET", b"k"]), refused);
-    wire.ask(resp(&[b"PING"]), refused);
-    wire.ask(
-        resp(&[b"AUTH", b"wrong"]),
-        "-WRONGPASS invalid username-password pair or user is disabled.\r\n",
-    );
-    wire.ask(
-        resp(&[b"AUTH", b"somebody", b"secret"]),
-        "-WRONGPASS invalid username-password pair or user is disabled.\r\n",
-    );
-    wire.ask(resp(&[b"AUTH", b"secret"]), "+OK\r\n");
-    wire.ask(resp(&[b"PING"]), "+PONG\r\n");
-    let mut lines = server.connect();
-    lines.ask(
-        "GET k\nAUTH wrong\nAUTH secret\nGET k\n",
-        "ERROR Authentication required.\n\
-         ERROR invalid username-password pair or user is disabled.\nOK\nNOT_FOUND\n",
-    );
-}
-
-#[test]
-fn a_connection_beyond_the_limit_is_told_so_and_closed() {
+fn a_connection_beyond_the_limit_gets_one_reply_and_is_closed() {
     let server = Server::start(&["--max-connections", "3"]);
     let mut held: Vec<Wire> = (0..3).map(|_| server.connect()).collect();
     held.iter_mut().for_each(|wire| wire.ask("PING\n", "PONG\n"));
     for _ in 0..5 {
-        let mut visitor = server.connect();
-        visitor.send(resp(&[b"PING"]));
-        assert_eq!(visitor.rest(), b"-ERR max number of clients reached\r\n");
+        let said = server.connect().last_words(request("PING"));
+        assert_eq!(said, "-ERR max number of clients reached\r\n");
     }
-    let refused = "HTTP/1.1 503 ";
-    for (request, answer) in [
+    for (request, reply) in [
         ("PING\n", "ERROR max number of clients reached\n"),
         ("INFO stats\n", "# Stats\n"),
         ("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 200 OK\r\n"),
-        ("GET /keys HTTP/1.1\r\nHost: localhost\r\n\r\n", refused),
+        ("GET /keys HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 503 "),
     ] {
         // The second request is not answered.
-        let mut visitor = server.connect();
-        visitor.ask([request, "PUT k v\n"].concat(), answer);
-        assert!(!visitor.rest().ends_with(b"OK\n"), "{request}");
+        let said = server.connect().last_words([request, "PUT k v\n"].concat());
+        assert!(said.starts_with(reply) && !said.ends_with("OK\n"), "{request}: {said}");
     }
     held[0].ask("INFO stats\n", "# Stats\n");
     drop(held.pop());
-    // The place is free once the server has noticed.
-    poll("a place is free", || {
-        let mut wire = server.connect();
-        let _ = wire.stream.write_all(b"PING\n");
-        (wire.line() == "PONG").then_some(())
-    });
+    wait_until("a connection is accepted", || server.connect().call_line("PING") == "PONG");
 }
 
 #[test]
@@ -202,38 +131,46 @@ fn the_connection_limit_is_lowered_to_fit_the_descriptors() {
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -n 100 && exec \"$0\" server 0"]).arg(common::binary());
     let server = Server::spawn(shell).expect("it starts");
-    server.wait_for_log(
-        "at most 68 connections instead of 10000, because of the limit of open files",
-    );
-    let mut wire = server.connect();
-    wire.ask(resp(&[b"CONFIG", b"GET", b"maxclients"]), "*2\r\n$10\r\nmaxclients\r\n$2\r\n68\r\n");
+    let lowered = "at most 68 connections instead of 10000, because of the limit of open files";
+    server.wait_for_log(lowered);
+    server.connect().check("CONFIG GET maxclients -> ['maxclients', '68']");
 }
 
 #[test]
 fn half_a_request_is_closed_after_a_while_and_a_slow_one_is_not() {
     let timeout = Duration::from_millis(400);
-    let port = serve(Limits { partial_request_timeout: timeout, ..Limits::default() });
+    let port = serve(|limits| limits.partial_request_timeout = timeout);
     for half in ["GET", "*2\r\n$3\r\nGET\r\n$5\r\nab", "\r"] {
-        let mut wire = Wire::connect(port);
-        wire.ask("\n", "");
-        wire.send(half);
-        let start = Instant::now();
-        assert_eq!(wire.rest(), b"");
+        let (mut wire, start) = (Wire::connect(port), Instant::now());
+        wire.send("\n");
+        assert_eq!(wire.last_words(half), "");
         assert!(start.elapsed() >= timeout / 2, "{half:?}");
     }
     // One byte at a time: slower as a whole than the limit, but never silent for so long.
     let mut wire = Wire::connect(port);
-    for byte in b"PUT k slow\n" {
-        wire.send([*byte]);
-        std::thread::sleep(timeout / 8);
-    }
+    send_slowly(&mut wire, "PUT k slow\n", timeout / 8);
     wire.expect("OK\n");
 }
 
+/// Sends one byte at a time, until the server closes the connection.
+fn send_slowly(wire: &mut Wire, text: &str, pause: Duration) {
+    let sent = text.bytes().take_while(|byte| wire.stream.write_all(&[*byte]).is_ok());
+    sent.for_each(|_| std::thread::sleep(pause));
+}
+
 #[test]
-fn idle_clients_stay_unless_told_otherwise() {
-    let port =
-        serve(Limits { partial_request_timeout: Duration::from_millis(50), ..Limits::default() });
+fn a_request_has_a_time_as_a_whole() {
+    let whole = Duration::from_millis(600);
+    let mut wire = Wire::connect(serve(|limits| limits.request_timeout = whole));
+    let (request, start) = (format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{:900}", ""), Instant::now());
+    send_slowly(&mut wire, &request, whole / 40);
+    assert_eq!(wire.rest(), b"");
+    assert!((whole..SOON).contains(&start.elapsed()), "{:?}", start.elapsed());
+}
+
+#[test]
+fn idle_clients_stay_unless_there_is_an_idle_timeout() {
+    let port = serve(|limits| limits.partial_request_timeout = Duration::from_millis(50));
     let mut wire = Wire::connect(port);
     wire.ask("PING\n", "PONG\n");
     assert!(Configuration::default().idle_timeout.is_zero());
@@ -245,27 +182,16 @@ fn idle_clients_stay_unless_told_otherwise() {
 
 #[test]
 fn a_client_that_does_not_read_is_closed() {
-    let port = serve(Limits {
-        write_timeout: Duration::from_millis(500),
-        unread_bytes_max: MIB,
-        ..Limits::default()
-    });
+    let timeout = Duration::from_millis(500);
+    let port = serve(|limits| (limits.write_timeout, limits.unread_bytes_max) = (timeout, MIB));
     let mut wire = Wire::connect(port);
-    wire.ask(resp(&[b"SET", b"k", &vec![b'v'; MIB]]), "+OK\r\n");
-    wire.stream.set_write_timeout(Some(Duration::from_millis(100))).expect("set");
-    let requests = resp(&[b"GET", b"k"]).repeat(1_000);
-    let start = Instant::now();
-    // Ask and never read, until the server has enough.
-    let closed = loop {
-        match wire.stream.write(&requests) {
-            Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                break true;
-            }
-            _ if start.elapsed() > SOON => break false,
-            _ => {}
-        }
-    };
-    assert!(closed, "the connection is closed");
+    wire.set("k", vec![b'v'; MIB]);
+    wire.stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
+    let requests = request("GET k").repeat(1_000);
+    let is_blocked = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
+    wait_until("the connection is closed", || {
+        wire.stream.write_all(&requests).is_err_and(|error| !is_blocked(error.kind()))
+    });
     Wire::connect(port).ask("PING\n", "PONG\n");
 }
 
@@ -276,95 +202,72 @@ fn a_client_that_sends_a_long_pipeline_before_it_reads_does_not_lock_up() {
     // 2.2 MB of requests and 1 GB of replies. Then 22 MB and 17 MB: the replies to one read are
     // too short to be written before all its requests are executed.
     for (value_bytes, header_bytes, count) in [(10_000, 10, 100_000), (10, 7, 1_000_000)] {
-        wire.ask(resp(&[b"SET", b"k", &vec![b'v'; value_bytes]]), "+OK\r\n");
-        wire.send(resp(&[b"GET", b"k"]).repeat(count));
+        wire.set("k", vec![b'v'; value_bytes]);
+        wire.send(request("GET k").repeat(count));
         // What is tested: a server that has read all requests before the client reads a reply.
         std::thread::sleep(Duration::from_millis(500));
         let (mut replies, mut buffer) = (0, vec![0; MIB]);
         while replies < count * (value_bytes + header_bytes) {
             replies += wire.stream.read(&mut buffer).expect("replies come");
         }
-        wire.ask("*1\r\n$4\r\nPING\r\n", "+PONG\r\n");
+        wire.check("PING -> +PONG");
     }
 }
 
 #[test]
 fn a_reply_has_a_limit() {
-    let port = serve(Limits { reply_bytes_max: 100_000, ..Limits::default() });
-    let mut wire = Wire::connect(port);
-    wire.ask(resp(&[b"SET", b"k", &[b'v'; 30_000]]), "+OK\r\n");
-    let too_long =
-        "-ERR reply too long: at most 100000 bytes; ask for fewer keys at a time (SCAN)\r\n";
-    wire.ask(resp(&[b"MGET", b"k", b"k", b"k", b"k"]), too_long);
-    (0..2_000)
-        .for_each(|i| wire.ask(resp(&[b"SET", format!("key:{i:020}").as_bytes(), b""]), "+OK\r\n"));
-    wire.ask(resp(&[b"KEYS", b"key:*"]), too_long);
-    wire.ask(resp(&[b"SCAN", b"0", b"COUNT", b"1000000"]), too_long);
-    wire.ask(resp(&[b"STRLEN", b"k"]), ":30000\r\n");
-}
-
-/// Sets a limit of a running process.
-fn set_limit(pid: u32, limit: &str) {
-    let status = Command::new("prlimit")
-        .args(["--pid", &pid.to_string(), limit])
-        .status()
-        .expect("prlimit runs");
-    assert!(status.success());
+    let mut wire = Wire::connect(serve(|limits| limits.reply_bytes_max = 100_000));
+    wire.set("k", [b'v'; 30_000]);
+    (0..2_000).for_each(|number| wire.set(format!("key:{number:020}"), ""));
+    let too_long = "-ERR reply too long: at most 100000 bytes; ask for fewer keys at a time (SCAN)";
+    for request in ["MGET k k k k", "KEYS key:*", "SCAN 0 COUNT 1000000"] {
+        assert_eq!(wire.query(request), too_long, "{request}");
+    }
+    wire.check("STRLEN k -> :30000");
 }
 
 #[test]
 fn failing_accepts_neither_spin_nor_end_the_process() {
-    if !common::have("prlimit", "util-linux") {
-        return;
-    }
+    require!(have("prlimit", "util-linux"));
     let mut server = Server::start(&[]);
-    let mut held = server.connect();
+    let (mut held, pid) = (server.connect(), server.pid());
+    let limit_files = |count: usize| {
+        let arguments = [format!("--pid={pid}"), format!("--nofile={count}:20000")];
+        run(Command::new("prlimit").args(arguments), "").success();
+    };
     held.ask("PING\n", "PONG\n");
-    let descriptors = descriptors(server.pid());
-    set_limit(server.pid(), &format!("--nofile={descriptors}:20000"));
-    let before = cpu_time(server.pid());
+    limit_files(descriptors(pid));
+    let before = cpu_time(pid);
     let mut waiting: Vec<Wire> = (0..5).map(|_| server.connect()).collect();
     server.wait_for_log("cannot accept connections");
     std::thread::sleep(Duration::from_secs(1)); // What is measured is that nothing happens.
-    assert!(cpu_time(server.pid()) - before < Duration::from_millis(300), "it does not spin");
-    assert!(
-        server.log().matches("cannot accept").count() <= 3,
-        "logged once a second: {}",
-        server.log()
-    );
+    assert!(cpu_time(pid) - before < Duration::from_millis(300), "it does not spin");
+    assert!(server.log().matches("cannot accept").count() <= 3, "one line a second");
     held.ask("PING\n", "PONG\n");
-    set_limit(server.pid(), "--nofile=20000:20000");
+    limit_files(20_000);
     waiting.iter_mut().for_each(|wire| wire.ask("PING\n", "PONG\n"));
     assert!(server.is_running());
 }
 
 #[test]
 fn a_thread_that_cannot_be_started_costs_only_its_connection() {
-    if !common::have("setpriv", "util-linux") || !common::have("prlimit", "util-linux") {
-        return;
-    }
-    // A limit of threads does not bind root, so the server runs as a user that nobody else is.
-    let folder = tempfile::tempdir().expect("a folder");
-    let program = folder.path().join("kvstore");
-    std::fs::copy(common::binary(), &program).expect("copied");
-    let mut command = Command::new("setpriv");
-    let other_user = ["--reuid", "54321", "--clear-groups"];
-    command.args(other_user).arg(&program).args(["server", "0"]);
-    std::fs::set_permissions(folder.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
-        .expect("readable");
-    let is_root = std::fs::metadata("/proc/self")
-        .map(|own| std::os::unix::fs::MetadataExt::uid(&own))
-        .expect("Linux")
-        == 0;
-    if !is_root {
+    require!(have("setpriv", "util-linux") && have("prlimit", "util-linux"));
+    if std::fs::metadata("/proc/self").expect("Linux").uid() != 0 {
         return common::skip("only root can start a server as another user");
     }
+    // A limit of threads does not bind root, so the server runs as a user that nobody else is.
+    let other_user = ["--reuid", "54321", "--clear-groups"];
+    let folder = tempfile::tempdir().unwrap();
+    let program = folder.path().join("kvstore");
+    std::fs::copy(common::binary(), &program).unwrap();
+    std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();
+    let mut command = Command::new("setpriv");
+    command.args(other_user).arg(&program).args(["server", "0"]);
     let mut server = Server::spawn(command).expect("it starts");
     let pid = server.pid().to_string();
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("Linux").count();
-    let mut limit = Command::new("setpriv");
-    limit.args(other_user).args(["prlimit", "--pid", &pid, &format!("--nproc={}", threads + 4)]);
-    assert!(limit.status().expect("prlimit runs").success());
+    let limit = ["prlimit", "--pid", &pid, &format!("--nproc={}", threads + 4)];
+    run(Command::new("setpriv").args(other_user).args(limit), "").success();
     let answers = |wire: &mut Wire| {
         let _ = wire.stream.write_all(b"PING\n");
         matches!(wire.stream.read(&mut [0; 8]), Ok(5))
@@ -374,16 +277,15 @@ fn a_thread_that_cannot_be_started_costs_only_its_connection() {
     assert!((1..12).contains(&served), "{served} of 12 were served");
     server.wait_for_log("cannot start a thread");
     drop(wires);
-    poll("there are threads again", || answers(&mut server.connect()).then_some(()));
+    wait_until("there are threads again", || answers(&mut server.connect()));
     assert!(server.is_running());
 }
 
 #[test]
 fn http_and_its_imitations_reach_no_other_parser() {
     let server = Server::start(&[]);
-    let mut wire = server.connect();
-    wire.send("GET / HTTP/1.1\r\nHost: x\r\n\r\nPUT k stolen\n");
-    assert!(wire.rest().starts_with(b"HTTP/1.1 403 "));
+    let said = server.connect().last_words("GET / HTTP/1.1\r\nHost: x\r\n\r\nPUT k stolen\n");
+    assert_like(said, "HTTP/1.1 403 …");
     for attack in [
         "POST / HTTP/1.1\r\nHost: localhost\r\n\r\nPUT k stolen\r\n",
         "PUT /k HTTP/1.1\r\nPUT k stolen\r\n",
@@ -391,9 +293,7 @@ fn http_and_its_imitations_reach_no_other_parser() {
         "post /x\r\nPUT k stolen\r\n",
         "PING\r\nHost: localhost\r\nPUT k stolen\r\n",
     ] {
-        let mut wire = server.connect();
-        wire.send(attack);
-        let said = String::from_utf8_lossy(&wire.rest()).into_owned();
+        let said = server.connect().last_words(attack);
         assert!(!said.contains("OK"), "{attack:?}: {said}");
     }
     server.connect().ask("GET k\n", "NOT_FOUND\n");
@@ -403,7 +303,7 @@ fn http_and_its_imitations_reach_no_other_parser() {
 fn garbage_on_one_connection_never_harms_another() {
     let mut server = Server::start(&[]);
     let mut good = server.connect();
-    good.ask(resp(&[b"SET", b"k", b"v"]), "+OK\r\n");
+    good.set("k", "v");
     let mut random = Random(1);
     let mut garbage = || -> Vec<u8> { (0..2_000).map(|_| random.draw() as u8).collect() };
     let beginnings: [&[u8]; 6] =
@@ -416,8 +316,54 @@ fn garbage_on_one_connection_never_harms_another() {
             wire.finish();
             wire.rest();
         }
-        good.ask(resp(&[b"GET", b"k"]), "$1\r\nv\r\n");
+        good.expect_value("k", "v");
     }
     assert!(server.is_running());
     assert!(!server.log().contains("panic"), "{}", server.log());
+}
+
+/// A key of this length, more or less, in shard 5: its number is chosen so.
+fn long_key_in_shard_5(len: usize, from: usize) -> Vec<u8> {
+    let key = |number: usize| format!("{}{number}", "a".repeat(len)).into_bytes();
+    let is_there = |key: &Vec<u8>| shard_of(key_hash(key)) == 5;
+    // One number of 1,024 is in the shard: of these, none is found from two starts.
+    (from * 10_000..).map(key).find(is_there).expect("the numbers do not end")
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+fn a_pattern_that_takes_long_delays_no_other_client_and_ends() {
+    list_with_a_nasty_pattern(4, "[]");
+}
+
+#[test]
+#[ignore = "full size: 1,000 million comparisons"]
+fn a_pattern_that_takes_too_long_is_refused() {
+    let refusal = "-ERR the pattern takes too long with these keys; use SCAN with MATCH";
+    list_with_a_nasty_pattern(60, refusal);
+}
+
+/// Lists keys that take 20 million comparisons each, while another client reads a key of the same
+/// shard.
+fn list_with_a_nasty_pattern(keys: usize, expected: &str) {
+    let server = Server::start(&[]);
+    let (mut wire, mut lister) = (server.connect(), server.connect());
+    (100..100 + keys).for_each(|number| wire.set(long_key_in_shard_5(20_000, number), "v"));
+    let near = long_key_in_shard_5(1, 100);
+    wire.set(&near, "v");
+    let nasty = format!("*{}b*", "a".repeat(1_000));
+    lister.stream.set_read_timeout(Some(2 * SOON)).unwrap();
+    lister.send(resp(&[b"KEYS", nasty.as_bytes()]));
+    for _ in 0..50 {
+        let start = Instant::now();
+        wire.expect_value(&near, "v");
+        assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    }
+    assert_eq!(lister.reply(), expected);
+    // SCAN takes the same pattern in short steps.
+    let step = wire.query(&format!("SCAN 0 COUNT 1000000 MATCH {nasty}"));
+    assert!(step.ends_with("', []]") && !step.starts_with("['0'"), "it ends early: {step}");
+    // A pattern of more than 1 KiB is refused, in both commands.
+    let (long, refusal) = ("*".repeat(1_025), "-ERR pattern too long: 1025 bytes, at most 1024");
+    wire.check(&format!("KEYS {long}; SCAN 0 MATCH {long} -> {refusal}; {refusal}"));
 }

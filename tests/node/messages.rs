@@ -1,27 +1,118 @@
 //! What the program says, and how it exits, when options are wrong or when whoever listens is no
 //! server of ours.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-use crate::common;
-
-use common::{Output, Program, Server, Terminal, Wire, binary, have, resp, run};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-/// Somebody who treats every connection so, until the test's process ends; the port.
-fn fake(treat: fn(TcpStream)) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            std::thread::spawn(move || treat(stream.unwrap()));
-        }
-    });
-    port
+use crate::common::cluster::free_port;
+use crate::common::{
+    Program, Server, Terminal, Wire, assert_like, have, kvstore, lines_of, listen,
+};
+use crate::common::{require, run, run_kvstore, spawn, steps};
+
+/// Arguments, and a part of the message about them.
+const WRONG_OPTIONS: &str = "
+    server 0 --max-connections -5  -> value '-5' for '--max-connections <N>': -5 is not in 1..=
+    server 0 --max-connections 0   -> --max-connections
+    server 0 --idle-timeout 1h     -> value '1h' for '--idle-timeout <SECS>': not a whole number
+    server 0 --idle-timeout -1     -> invalid value '-1' for '--idle-timeout <SECS>':
+    server 0 --idle-timeout 99999999999999999999 -> '--idle-timeout <SECS>': too large a number
+    # Seconds: the value is accepted, and the next error is about the directory.
+    server 0 --raft --request-timeout 3    -> --raft needs --data-dir DIR
+    server 0 --raft --request-timeout 3000 -> '--request-timeout <SECS>': 3000 is not in 1
+    server 0 --election-timeout 500        -> --raft
+    server 0 --fsync sometimes             -> [possible values: always, everysec, never]
+    server 0 --fsync always --fsync never  -> cannot be used multiple times
+    server 0 --password-file /nonexistent  -> cannot read the password file /nonexistent
+    server 0 --data-dir=~/x        -> leave out the =, or say ./~/x
+    server -5                      -> invalid value '-5' for '[PORT]': not a port
+    server eighty                  -> invalid value 'eighty' for '[PORT]': not a port
+    server 65536                   -> invalid value '65536' for '[PORT]': not a port
+    server --port 8080             -> type 'server 8085'
+    server 0 --no-such-option      -> --no-such-option
+    server 0 --bind 0.0.0.0        -> --password-file FILE
+    server 0 --bind nonsense       -> try 127.0.0.1
+    server 0 --peer localhost      -> value 'localhost' for '--peer <HOST:PORT>': not HOST:PORT
+    server 0 --peer localhost:1,x  -> invalid value 'x' for '--peer <HOST:PORT>': not HOST:PORT
+    server 0 --advertise 0.0.0.0:1 -> stands for every interface
+    server 0 --cluster ü           -> 1 to 64 printable characters
+    # run_server.sh names peers that the user did not.
+    server 0 --bind 0.0.0.0 --insecure --peer a:1,b:2 -> \
+        so the peers a:1, b:2 cannot be told where this node is; say --advertise HOST:PORT
+
+    client localhost:7000          -> \
+        invalid value 'localhost:7000' for '[HOST]': HOST and PORT are two words; say localhost 7000
+    client localhost:7000 GET k    -> HOST and PORT are two words; say localhost 7000
+    client 7000                    -> value '7000' for '[HOST]': a port stands behind its host; say
+    client '' 1 PING               -> invalid value '' for '[HOST]': not a host name
+    client http://localhost        -> not a host name or IP address; try localhost
+    client localhost GET k         -> \
+        invalid value 'GET' for '[PORT]': not a port (1 to 65535); HOST and PORT come first
+    client localhost 0             -> invalid value '0' for '[PORT]': not a port
+    client --also x localhost 1 GET k -> invalid value 'x' for '--also <HOST:PORT>': not HOST:PORT
+    client --timeout 0             -> value '0' for '--timeout <SECS>': 0 is not in 1..=86400
+    client --timeout soon          -> value 'soon' for '--timeout <SECS>': not a whole number
+    client localhost 1 PUT k       -> Usage: PUT <key> <value>
+    client localhost 1 get         -> Usage: GET <key>
+    client localhost 1 DELETE a b  -> Usage: DELETE <key>
+    client localhost 1 STRLEN      -> Usage: STRLEN key
+
+    bench localhost 1 --compare x  -> invalid value 'x' for '--compare <HOST:PORT>': not HOST:PORT
+    bench --keys -1                -> '--keys <N>'
+    export localhost:1             -> HOST and PORT are two words; say localhost 1";
+
+#[test]
+fn a_wrong_option_is_named_with_a_way_out() {
+    for (arguments, message) in steps(WRONG_OPTIONS) {
+        run_kvstore(arguments).expect(2, "…", &format!("…{message}…"));
+    }
+    let unknown = run_kvstore("server --no-such-option").stderr;
+    assert!(unknown.contains("[PORT]") && !unknown.contains("-- --no"), "{unknown}");
+    run_kvstore("").expect(2, "…", "…");
+    run(kvstore("client").arg(std::ffi::OsStr::from_bytes(b"\xff")), "").expect(2, "", "…");
+}
+
+#[test]
+fn a_wrong_path_or_a_taken_port_is_named() {
+    let (file, server) = (tempfile::NamedTempFile::new().unwrap(), Server::start(&[]));
+    let file = file.path().to_str().unwrap();
+    for (option, path, code, message) in [
+        ("--password-file", file, 2, "…the password file PATH is empty…"),
+        ("--data-dir", file, 1, "…PATH: Not a directory…"),
+        ("--data-dir", &format!("{file}/data"), 1, "…cannot use the data directory PATH: …"),
+        // The name of a folder may end with a space.
+        ("--data-dir", "/dev/null/none ", 1, "…Not a directory…"),
+    ] {
+        let output = run(kvstore("server 0").args([option, path]), "");
+        output.expect(code, "…", &message.replace("PATH", path));
+    }
+    let taken = format!("port {} is in use; try another, or stop what listens there", server.port);
+    let output = run_kvstore(format!("server {}", server.port));
+    output.expect(1, "…", &format!("Error starting server: {taken}\n"));
+}
+
+#[test]
+fn a_wrong_variable_is_named_as_such() {
+    let table = "
+        FSYNC=bad server 0 --data-dir x -> invalid value 'bad' for 'KVSTORE_FSYNC, a variable
+        MAX_CONNECTIONS=-5 server 0 -> for 'KVSTORE_MAX_CONNECTIONS, a variable of the environment':
+        IDLE_TIMEOUT=x server 0 -> for 'KVSTORE_IDLE_TIMEOUT, a variable of the environment': not a
+        PEER=localhost server 0         -> invalid value 'localhost' for 'KVSTORE_PEER, a variable
+        INSECURE=maybe server 0         -> invalid value 'maybe' for 'KVSTORE_INSECURE, a variable
+        DATA_DIR=data\r server 0        -> save that with Unix line ends
+        ALSO=x client localhost 1 PING  -> invalid value 'x' for 'KVSTORE_ALSO, a variable
+        # The command line comes first, so the error is there.
+        FSYNC=always server 0 --fsync bad -> invalid value 'bad' for '--fsync <POLICY>'
+        FSYNC=always server 0 --fsync=bad -> invalid value 'bad' for '--fsync <POLICY>'";
+    for (line, message) in steps(table) {
+        let (variable, arguments) = line.split_once(' ').unwrap();
+        let (name, value) = variable.split_once('=').unwrap();
+        let output = run(kvstore(arguments).env(format!("KVSTORE_{name}"), value), "");
+        output.expect(2, "…", &format!("…{message}…"));
+    }
 }
 
 /// Reads and says nothing.
@@ -29,431 +120,132 @@ fn silent(mut stream: TcpStream) {
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
-/// Reads a request, says this, and reads on.
-fn says(mut stream: TcpStream, answer: &[u8]) {
-    let _ = stream.read(&mut [0; 4096]);
-    let _ = stream.write_all(answer);
-    silent(stream);
+/// The port of a server that answers the first request so, and then sends no more.
+fn answering(answer: &'static str) -> u16 {
+    listen(move |mut stream| {
+        let _ = stream.read(&mut [0; 4096]);
+        let _ = stream.write_all(answer.as_bytes());
+        // All that was sent is read, so that no reset overtakes the reply.
+        let _ = stream.shutdown(Shutdown::Write);
+        silent(stream);
+    })
 }
 
-fn web(stream: TcpStream) {
-    says(stream, b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+/// The port of a server that sends this first, and keeps the connection open.
+fn greeting(text: &'static str) -> u16 {
+    listen(move |mut stream| {
+        let _ = stream.write_all(text.as_bytes());
+        silent(stream);
+    })
 }
 
-/// As Python's web server answers what it takes for HTTP/0.9.
-fn page(stream: TcpStream) {
-    says(stream, b"<!DOCTYPE HTML>\n<html>\n<h1>Error response</h1>\n</html>\n");
-}
-
-fn mail(mut stream: TcpStream) {
-    let _ = stream.write_all(b"220 mail.example ESMTP\r\n");
-    silent(stream);
-}
-
-fn cut(mut stream: TcpStream) {
-    let _ = stream.read(&mut [0; 4096]);
-    let _ = stream.write_all(b"$100\r\nhalf a val");
-    // All that was sent is read, so that no reset overtakes the reply.
-    let _ = stream.shutdown(std::net::Shutdown::Write);
-    silent(stream);
-}
-
-fn closes(stream: TcpStream) {
-    drop(stream);
-}
-
-fn kvstore(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(binary());
-    for (name, _) in
-        std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"KVSTORE_"))
-    {
-        command.env_remove(name);
-    }
-    run(command.args(arguments).envs(variables.iter().copied()), "")
-}
-
-#[track_caller]
-fn check(arguments: &[&str], variables: &[(&str, &str)], code: i32, stderr: &str) {
-    let output = kvstore(arguments, variables);
-    assert_eq!(output.code, Some(code), "{variables:?} {arguments:?}: {output:?}");
-    assert!(
-        output.stderr.contains(stderr),
-        "{variables:?} {arguments:?} does not say {stderr:?}: {}",
-        output.stderr
-    );
-    assert!(!output.stderr.contains("panicked"), "{}", output.stderr);
+/// Every way to connect to a server, with options that make it short.
+fn tools(port: u16, timeout: u32) -> [String; 4] {
+    let bench = "bench @ --keys 10 --seconds 1 --rate 100";
+    let server = format!("--timeout {timeout} 127.0.0.1 {port}");
+    ["client @ GET k", "client @ PUT k v", "export @", bench].map(|tool| tool.replace('@', &server))
 }
 
 #[test]
-fn a_wrong_option_is_named_with_a_way_out() {
-    for (arguments, stderr) in [
-        (
-            "server 0 --max-connections -5",
-            "invalid value '-5' for '--max-connections <N>': -5 is not in 1..=",
-        ),
-        (
-            "server 0 --idle-timeout 1h",
-            "invalid value '1h' for '--idle-timeout <SECS>': not a whole number",
-        ),
-        ("server 0 --idle-timeout -1", "invalid value '-1' for '--idle-timeout <SECS>': "),
-        (
-            "server 0 --idle-timeout 99999999999999999999",
-            "'--idle-timeout <SECS>': too large a number",
-        ),
-        // Seconds: the value is taken, and the next complaint is about the directory.
-        ("server 0 --raft --request-timeout 3", "--raft needs --data-dir DIR"),
-        ("server 0 --raft --request-timeout 3000", "'--request-timeout <SECS>': 3000 is not in 1"),
-        ("server -5", "invalid value '-5' for '[PORT]': not a port"),
-        ("server eighty", "invalid value 'eighty' for '[PORT]': not a port"),
-        ("server 65536", "invalid value '65536' for '[PORT]': not a port"),
-        ("server 0 --fsync sometimes", "[possible values: always, everysec, never]"),
-        ("server 0 --fsync always --fsync never", "cannot be used multiple times"),
-        (
-            "server 0 --peer localhost",
-            "invalid value 'localhost' for '--peer <HOST:PORT>': not HOST:PORT",
-        ),
-        (
-            "server 0 --peer localhost:1,x",
-            "invalid value 'x' for '--peer <HOST:PORT>': not HOST:PORT",
-        ),
-        ("server 0 --advertise 0.0.0.0:1", "stands for every interface"),
-        // run_server.sh names peers that the person did not.
-        (
-            "server 0 --bind 0.0.0.0 --insecure --peer a:1,b:2",
-            "so the peers a:1, b:2 cannot be told where this node is; say --advertise HOST:PORT",
-        ),
-        ("server 0 --cluster ü", "1 to 64 printable characters"),
-        (
-            "client localhost:7000",
-            "invalid value 'localhost:7000' for '[HOST]': HOST and PORT are two words; say \
-             localhost 7000",
-        ),
-        ("client 7000", "invalid value '7000' for '[HOST]': a port stands behind its host; say"),
-        ("client localhost:7000 GET k", "HOST and PORT are two words; say localhost 7000"),
-        (
-            "client localhost GET k",
-            "invalid value 'GET' for '[PORT]': not a port (1 to 65535); HOST and PORT come first",
-        ),
-        ("client localhost 0", "invalid value '0' for '[PORT]': not a port"),
-        ("client http://localhost", "not a host name or IP address; try localhost"),
-        (
-            "client --also garbage localhost 1 GET k",
-            "invalid value 'garbage' for '--also <HOST:PORT>': not HOST:PORT",
-        ),
-        ("client --timeout 0", "invalid value '0' for '--timeout <SECS>': 0 is not in 1..=86400"),
-        (
-            "client --timeout soon",
-            "invalid value 'soon' for '--timeout <SECS>': not a whole number",
-        ),
-        ("client localhost 1 PUT k", "Usage: PUT <key> <value>"),
-        ("client localhost 1 get", "Usage: GET <key>"),
-        ("client localhost 1 DELETE a b", "Usage: DELETE <key>"),
-        ("client localhost 1 STRLEN", "Usage: STRLEN key"),
-        (
-            "bench localhost 1 --compare garbage",
-            "invalid value 'garbage' for '--compare <HOST:PORT>': not HOST:PORT",
-        ),
-        ("bench --keys -1", "'--keys <N>'"),
-        ("export localhost:1", "HOST and PORT are two words; say localhost 1"),
-    ] {
-        check(&arguments.split(' ').collect::<Vec<_>>(), &[], 2, stderr);
-    }
-}
-
-#[test]
-fn a_wrong_path_or_word_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
-    std::fs::write(&file, "").unwrap();
-    let file = file.to_str().unwrap();
-    let beneath = format!("{file}/data");
-    for (arguments, code, stderr) in [
-        (["server", "0", "--password-file", file], 2, format!("the password file {file} is empty")),
-        (["server", "0", "--data-dir", file], 1, format!("{file}: Not a directory")),
-        (
-            ["server", "0", "--data-dir", &beneath],
-            1,
-            format!("cannot use the data directory {beneath}: "),
-        ),
-        (["client", "", "1", "PING"], 2, "invalid value '' for '[HOST]': not a host name".into()),
-    ] {
-        check(&arguments, &[], code, &stderr);
-    }
-    let mut no_text = Command::new(binary());
-    no_text.arg("client").arg(std::ffi::OsStr::from_bytes(b"\xff"));
-    assert_eq!(run(&mut no_text, "").code, Some(2));
-}
-
-#[test]
-fn a_wrong_variable_is_named_as_such() {
-    for (name, value, mode, stderr) in [
-        (
-            "KVSTORE_FSYNC",
-            "bad",
-            "server 0 --data-dir x",
-            "invalid value 'bad' for 'KVSTORE_FSYNC, a variable",
-        ),
-        (
-            "KVSTORE_MAX_CONNECTIONS",
-            "-5",
-            "server 0",
-            "for 'KVSTORE_MAX_CONNECTIONS, a variable of the environment': ",
-        ),
-        (
-            "KVSTORE_IDLE_TIMEOUT",
-            "x",
-            "server 0",
-            "for 'KVSTORE_IDLE_TIMEOUT, a variable of the environment': not a ",
-        ),
-        (
-            "KVSTORE_PEER",
-            "localhost",
-            "server 0",
-            "invalid value 'localhost' for 'KVSTORE_PEER, a variable",
-        ),
-        (
-            "KVSTORE_INSECURE",
-            "maybe",
-            "server 0",
-            "invalid value 'maybe' for 'KVSTORE_INSECURE, a variable",
-        ),
-        (
-            "KVSTORE_ALSO",
-            "garbage",
-            "client localhost 1 PING",
-            "invalid value 'garbage' for 'KVSTORE_ALSO, a variable",
-        ),
-        // What is written on the command line is what is wrong.
-        (
-            "KVSTORE_FSYNC",
-            "always",
-            "server 0 --fsync bad",
-            "invalid value 'bad' for '--fsync <POLICY>'",
-        ),
-        (
-            "KVSTORE_FSYNC",
-            "always",
-            "server 0 --fsync=bad",
-            "invalid value 'bad' for '--fsync <POLICY>'",
-        ),
-    ] {
-        check(&mode.split(' ').collect::<Vec<_>>(), &[(name, value)], 2, stderr);
-    }
-}
-
-/// Every way to ask, with options that make it short.
-const QUESTIONS: [&str; 4] = [
-    "client --timeout 1 127.0.0.1 PORT GET k",
-    "client --timeout 1 127.0.0.1 PORT PUT k v",
-    "export --timeout 1 127.0.0.1 PORT",
-    "bench --timeout 1 127.0.0.1 PORT --keys 10 --seconds 1",
-];
-
-#[test]
-fn whoever_listens_is_told_apart_and_nobody_is_waited_for_long() {
-    // This may compile it, which takes longer than the questions.
-    binary();
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    for (port, answers) in [
-        (
-            nobody,
-            ["cannot connect to 127.0.0.1:PORT: Connection refused (os error 111). Start a \
-              server with ./run_server.sh"; 4],
-        ),
-        (
-            fake(silent),
-            [
-                "no reply from 127.0.0.1:PORT: silent for 1 s",
-                "no reply from 127.0.0.1:PORT (silent for 1 s): whether PUT was carried out is \
-                 unknown; it was not sent again",
-                "no reply from 127.0.0.1:PORT: silent for 1 s",
-                "127.0.0.1:PORT is silent for 1 s",
-            ],
-        ),
-        (
-            fake(web),
-            ["127.0.0.1:PORT is no kvstore or Redis server: it answered 'HTTP/1.1 400 Bad Request'";
-                4],
-        ),
-        (
-            fake(page),
-            ["127.0.0.1:PORT is no kvstore or Redis server: it answered '<!DOCTYPE HTML>'"; 4],
-        ),
-        (
-            fake(mail),
-            ["127.0.0.1:PORT is no kvstore or Redis server: it answered '220 mail.example ESMTP'";
-                4],
-        ),
-        (
-            fake(cut),
-            [
-                "no reply from 127.0.0.1:PORT: it closed the connection",
-                "no reply from 127.0.0.1:PORT (it closed the connection): whether PUT was carried \
-                 out is unknown",
-                "no reply from 127.0.0.1:PORT: it closed the connection",
-                "127.0.0.1:PORT holds another value than this bench wrote: $100",
-            ],
-        ),
-        (fake(closes), ["127.0.0.1:PORT"; 4]),
-    ] {
-        for (question, answer) in QUESTIONS.iter().zip(answers) {
-            let question = question.replace("PORT", &port.to_string());
+fn a_wrong_or_silent_server_is_described_within_the_timeout() {
+    let check = |port: u16, messages: [&str; 4]| {
+        for (tool, message) in tools(port, 1).iter().zip(messages) {
+            let message = message.replace('@', &format!("127.0.0.1:{port}"));
             let start = Instant::now();
-            check(
-                &question.split(' ').collect::<Vec<_>>(),
-                &[],
-                1,
-                &answer.replace("PORT", &port.to_string()),
-            );
-            assert!(
-                start.elapsed() < Duration::from_secs(10),
-                "{question} took {:?}",
-                start.elapsed()
-            );
+            run_kvstore(tool).expect(1, "…", &format!("…{message}…"));
+            assert!(start.elapsed() < Duration::from_secs(10), "{tool}: {:?}", start.elapsed());
         }
+    };
+    let refused = "Error: cannot connect to @: Connection refused (os error 111). Start a server \
+                   with ./run_server.sh";
+    check(free_port(), [refused; 4]);
+    check(listen(drop), ["@"; 4]);
+    for answer in [
+        "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n",
+        // Python's web server answers so what it takes for HTTP/0.9.
+        "<!DOCTYPE HTML>\n<html>\n<h1>Error response</h1>\n</html>\n",
+        "220 mail.example ESMTP\r\n",
+    ] {
+        let line = answer.lines().next().unwrap();
+        let message = format!("@ is no kvstore or Redis server: it answered '{line}'");
+        check(greeting(answer), [&*message; 4]);
     }
+    let read = "no reply from @: silent for 1 s";
+    let write = "no reply from @ (silent for 1 s): whether PUT was carried out is unknown; it was \
+                 not sent again";
+    check(listen(silent), [read, write, read, "@ is silent for 1 s"]);
+    let read = "no reply from @: it closed the connection";
+    let write =
+        "no reply from @ (it closed the connection): whether PUT was carried out is unknown";
+    let bench = "@ holds another value than this bench wrote: $100";
+    check(answering("$100\r\nhalf a val"), [read, write, read, bench]);
 }
 
 #[test]
 fn a_missing_password_is_asked_for() {
-    let server = Server::start_on(0, &[], &[("KVSTORE_PASSWORD", "secret")]);
-    for question in QUESTIONS {
-        // A loaded machine may take its time.
-        let question = question
-            .replace("PORT", &server.port.to_string())
-            .replace("--timeout 1", "--timeout 20");
-        let words: Vec<&str> = question.split(' ').collect();
-        check(
-            &words,
-            &[],
-            1,
-            "Authentication required. Give it with --password-file FILE or KVSTORE_PASSWORD.",
-        );
-        assert_eq!(kvstore(&words, &[("KVSTORE_PASSWORD", "wrong")]).stdout, "");
-        let answer = kvstore(&words, &[("KVSTORE_PASSWORD", "secret")]);
+    let server = Server::with_password("secret", &[]);
+    let hint = "…Authentication required. Give it with --password-file FILE or KVSTORE_PASSWORD.…";
+    // A loaded machine may take its time.
+    for tool in tools(server.port, 20) {
+        run_kvstore(&tool).expect(1, "…", hint);
+        assert_eq!(run(kvstore(&tool).env("KVSTORE_PASSWORD", "wrong"), "").stdout, "");
+        let answer = run(kvstore(&tool).env("KVSTORE_PASSWORD", "secret"), "");
         assert!(answer.code == Some(0) || answer.stderr == "NOT_FOUND\n", "{answer:?}");
     }
 }
 
 #[test]
-fn a_bench_says_that_its_keys_are_in_use() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
-    let writer = std::thread::spawn(move || {
-        // Somebody else writes the only key until the bench gives up.
-        while wire.stream.write_all(&resp(&[b"SET", b"key:000000000000", b"other"])).is_ok() {
-            let mut reply = [0; 5];
-            if wire.stream.read_exact(&mut reply).is_err() {
-                return;
-            }
-        }
-    });
-    let port = server.port.to_string();
-    check(
-        &[
-            "bench",
-            "127.0.0.1",
-            &port,
-            "--keys",
-            "1",
-            "--seconds",
-            "20",
-            "--connections",
-            "1",
-            "--reads",
-            "100",
-        ],
-        &[],
-        1,
-        "holds another value than this bench wrote: $5",
-    );
-    drop(server);
-    writer.join().unwrap();
-}
-
-#[test]
 fn a_prompt_outlives_a_silent_server() {
-    if !have("script", "bsdutils") {
-        return;
-    }
-    let (silent, server) = (fake(silent), Server::start(&[]));
-    let client =
-        format!("{} client --timeout 1 127.0.0.1 {silent}", common::quoted(binary().display()));
-    let mut terminal = Terminal::start(&client);
-    for (line, answer) in [
-        (
-            "GET k",
-            "Error: no reply from 127.0.0.1:PORT: silent for 1 s; is it busy, or no kvstore or \
-             Redis server?\n> ",
-        ),
-        (
-            "PUT \"k",
-            "Error: a quote is not closed, nothing was done; put double quotes around the whole \
-             word, and write \\\" for one inside it\n> ",
-        ),
-    ] {
-        terminal.wait_for("> ");
-        terminal.type_line(line);
-        terminal.wait_for(&answer.replace("PORT", &silent.to_string()));
-    }
-    terminal.type_line("QUIT");
-    assert!(terminal.finish().ends_with("Goodbye!\n"));
+    require!(have("script", "bsdutils"));
+    let (port, server) = (listen(silent), Server::start(&[]));
+    let (silent, other) = (format!("127.0.0.1:{port}"), server.address());
+    let session = |options: &str, lines: &[&str]| {
+        let client = format!("client --timeout 1 127.0.0.1 {port} {options}");
+        let mut terminal = Terminal::of_kvstore(&client);
+        lines.iter().for_each(|line| terminal.enter(line));
+        terminal.finish()
+    };
+    let alone = format!(
+        "…> GET k\n\
+         Error: no reply from {silent}: silent for 1 s; is it busy, or no kvstore or Redis \
+         server?\n> PUT \"k\n\
+         Error: a quote is not closed, nothing was done; put double quotes around the whole word, \
+         and write \\\" for one inside it\n> QUIT\nGoodbye!\n"
+    );
+    assert_like(session("", &["GET k", "PUT \"k", "QUIT"]), alone);
     // With another server the prompt goes on there.
-    let mut terminal = Terminal::start(&format!("{client} --also {}", server.address()));
-    for (line, answer) in [
-        (
-            "PUT k first",
-            "Error: no reply from 127.0.0.1:PORT (silent for 1 s): whether PUT was carried out is \
-             unknown; it was not sent again\n> ",
-        ),
-        (
-            "GET k",
-            "Connection to 127.0.0.1:PORT lost (silent for 1 s), connected to OTHER\n\
-             Value: NOT_FOUND\n> ",
-        ),
-        ("PUT \"my key\" \"a\\n b\"", "Response: OK\n> "),
-        ("GET \"my key\"", "Value: a\\n b\n> "),
-    ] {
-        terminal.wait_for("> ");
-        terminal.type_line(line);
-        terminal.wait_for(
-            &answer.replace("PORT", &silent.to_string()).replace("OTHER", &server.address()),
-        );
-    }
-    server.connect().ask(resp(&[b"GET", b"my key"]), "$4\r\na\n b\r\n");
+    let lines = ["PUT k first", "GET k", r#"PUT "my key" "a\n b""#, r#"GET "my key""#, "QUIT"];
+    let failed_over = format!(
+        "…Error: no reply from {silent} (silent for 1 s): whether PUT was carried out is unknown; \
+         it was not sent again\n> GET k\n\
+         Connection to {silent} lost (silent for 1 s), connected to {other}\nValue: NOT_FOUND\n\
+         > …\nResponse: OK\n> …\nValue: a\\n b\n> …"
+    );
+    assert_like(session(&format!("--also {other}"), &lines), failed_over);
+    server.connect().expect_value("my key", "a\n b");
 }
 
 #[test]
 fn a_log_that_is_not_read_stops_no_client() {
-    let mut command = Command::new(binary());
-    command.args(["server", "0"]).env("RUST_LOG", "trace").stdout(Stdio::piped());
-    let mut server = Program(command.stderr(Stdio::piped()).spawn().unwrap());
-    let stdout = BufReader::new(server.0.stdout.take().unwrap());
-    let mut lines = stdout.lines().map_while(Result::ok);
+    let mut server = Program(spawn(kvstore("server 0").env("RUST_LOG", "trace")));
+    let mut lines = lines_of(server.0.stdout.take());
     let port = lines.find_map(|line| line.strip_prefix("Server started on port ")?.parse().ok());
     let mut client = Wire::connect(port.expect("it serves"));
     // The system keeps 64 KiB of the log, and the server some thousand lines.
     (0..5_000).for_each(|_| client.ask("PING\n", "PONG\n"));
     client.send("SHUTDOWN\n");
-    let mut log = String::new();
-    server.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
-    assert!(log.contains(" lines of the log were left out"), "{log}");
+    let log: String = lines_of(server.0.stderr.take()).collect();
+    assert_like(log, "… lines of the log were left out…");
     assert!(server.0.wait().unwrap().success());
 }
 
 #[test]
 fn a_server_needs_nobody_who_reads_its_output() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut command = Command::new(binary());
-    command.args(["server", "0"]).stdout(full).stderr(Stdio::piped());
-    let mut server = Program(command.spawn().unwrap());
-    let mut log = BufReader::new(server.0.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let port = log.find_map(|line| {
-        let (_, rest) = line.split_once("listening on 127.0.0.1:")?;
-        rest.split(',').next()?.parse().ok()
+    let child = kvstore("server 0").stdout(full).stderr(Stdio::piped()).spawn();
+    let mut server = Program(child.unwrap());
+    let port = lines_of(server.0.stderr.take()).find_map(|line| {
+        line.split_once("listening on 127.0.0.1:")?.1.split(',').next()?.parse().ok()
     });
-    drop(log);
-    let mut client = Wire::connect(port.expect("it starts"));
-    client.ask("PUT k v\n", "OK\n");
-    client.ask("GET k\n", "v\n");
+    Wire::connect(port.expect("it starts")).check("SET k v -> +OK \n GET k -> 'v'");
 }

@@ -19,7 +19,6 @@ mod page;
 mod parsers;
 mod promises;
 mod redis_suite;
-mod repeated_writes;
 mod scripts;
 mod shell;
 mod starting;

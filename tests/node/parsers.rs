@@ -1,80 +1,51 @@
 //! Properties of both parsers: the same result however the bytes are split, no panic, and memory
 //! in proportion to what was received.
 
-use kvstore::command::Command;
-use kvstore::command::DataCommand;
+use kvstore::command::{Command, DataCommand};
 use kvstore::config::Limits;
+use kvstore::error::Result;
 use kvstore::protocol::{self, Protocol, line, resp};
 use proptest::prelude::*;
 
-/// What a connection would make of its bytes, in words: commands, refusals, and how it ended.
+/// What a connection makes of its bytes, in words: commands, refusals, and a fatal error.
 #[derive(Default)]
 struct Reader {
     unread: Vec<u8>,
-    parser: Option<Parser>,
+    protocol: Option<Protocol>,
+    lines: line::Parser,
+    resp: resp::Parser,
     seen: Vec<String>,
-    ended: bool,
-}
-
-enum Parser {
-    Line(line::Parser),
-    Resp(resp::Parser),
 }
 
 impl Reader {
-    fn receive(&mut self, bytes: &[u8], limits: &Limits) {
-        self.unread.extend_from_slice(bytes);
-        while !self.ended && self.step(limits) {}
-    }
-
-    /// One request; `false` when more bytes are needed.
-    fn step(&mut self, limits: &Limits) -> bool {
-        let Reader { unread, parser, seen, ended } = self;
-        let mut end = |error: kvstore::error::Error| {
-            seen.push(format!("closed: {error}"));
-            *ended = true;
-            false
-        };
-        match parser {
+    /// Takes one request from the unread bytes, or returns `false` if more are needed.
+    fn step(&mut self, limits: &Limits) -> Result<bool> {
+        let len = match self.protocol {
             None => {
-                unread.drain(..protocol::empty_lines(unread));
-                match protocol::choose(unread) {
-                    Ok(None) => return false,
-                    Ok(Some(Protocol::Resp)) => {
-                        *parser = Some(Parser::Resp(resp::Parser::default()))
-                    }
-                    Ok(Some(_)) => *parser = Some(Parser::Line(line::Parser::default())),
-                    Err(error) => return end(error),
-                }
-                true
+                self.unread.drain(..protocol::empty_lines(&self.unread));
+                self.protocol = protocol::choose(&self.unread)?;
+                return Ok(self.protocol.is_some());
             }
-            Some(Parser::Resp(parser)) => match parser.parse(unread, limits) {
-                Ok(None) => false,
-                Ok(Some(len)) => {
-                    let words = parser.words(unread);
-                    if !words.is_empty() {
-                        seen.push(outcome(Command::parse(words)));
-                    }
-                    unread.drain(..len);
-                    true
-                }
-                Err(error) => end(error),
-            },
-            Some(Parser::Line(line_parser)) => match line_parser.line_end(unread, limits) {
-                Ok(None) => false,
-                Ok(Some(len)) => {
-                    let line = line::trimmed(&unread[..len]).to_vec();
-                    seen.push(outcome(line_parser.parse(&line)));
-                    unread.drain(..len);
-                    true
-                }
-                Err(error) => end(error),
-            },
-        }
+            Some(Protocol::Resp) => {
+                let Some(len) = self.resp.parse(&self.unread, limits)? else { return Ok(false) };
+                let words = self.resp.words(&self.unread);
+                self.seen.extend((!words.is_empty()).then(|| outcome(Command::parse(words))));
+                len
+            }
+            Some(_) => {
+                let Some(len) = self.lines.line_end(&self.unread, limits)? else {
+                    return Ok(false);
+                };
+                self.seen.push(outcome(self.lines.parse(line::trimmed(&self.unread[..len]))));
+                len
+            }
+        };
+        self.unread.drain(..len);
+        Ok(true)
     }
 }
 
-fn outcome(command: kvstore::error::Result<Command>) -> String {
+fn outcome(command: Result<Command>) -> String {
     match command {
         Ok(Command::Data(DataCommand::Several(operations, _))) => format!("several {operations:?}"),
         Ok(Command::Data(DataCommand::Get { key })) => format!("get {key:?}"),
@@ -85,23 +56,15 @@ fn outcome(command: kvstore::error::Result<Command>) -> String {
     }
 }
 
-fn read_in_pieces<'a>(
-    pieces: impl IntoIterator<Item = &'a [u8]>,
-    limits: &Limits,
-) -> (Vec<String>, bool) {
+fn read<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, limits: &Limits) -> Vec<String> {
     let mut reader = Reader::default();
-    pieces.into_iter().for_each(|piece| reader.receive(piece, limits));
-    (reader.seen, reader.ended)
-}
-
-/// Small limits, so that random input meets them.
-fn small_limits() -> Limits {
-    Limits {
-        line_bytes_max: 60,
-        request_elements_max: 5,
-        request_bytes_max: 120,
-        ..Limits::default()
-    }
+    let result: Result<()> = pieces.into_iter().try_for_each(|piece| {
+        reader.unread.extend_from_slice(piece);
+        while reader.step(limits)? {}
+        Ok(())
+    });
+    reader.seen.extend(result.err().map(|error| format!("closed: {error}")));
+    reader.seen
 }
 
 /// Bytes that look like requests often enough to get deep into the parsers.
@@ -121,19 +84,11 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
 /// Valid requests, in RESP or as lines.
 fn valid_requests() -> impl Strategy<Value = Vec<u8>> {
     let word = || prop::collection::vec(any::<u8>(), 1..12);
-    let resp_request = prop::collection::vec(word(), 1..4).prop_map(|mut words| {
-        words.insert(0, b"DEL".to_vec());
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend([format!("${}\r\n", word.len()).as_bytes(), &word, b"\r\n"].concat());
-        }
-        bytes
+    let resp_request = prop::collection::vec(word(), 1..4).prop_map(|keys| {
+        let keys = keys.iter().map(Vec::as_slice);
+        crate::common::resp(&[&b"DEL"[..]].into_iter().chain(keys).collect::<Vec<_>>())
     });
-    let text = || "[a-z]{1,9}";
-    let line_request =
-        (text(), text(), prop::bool::ANY).prop_map(|(key, value, carriage_return)| {
-            format!("PUT {key} {value}{}\n", if carriage_return { "\r" } else { "" }).into_bytes()
-        });
+    let line_request = "PUT [a-z]{1,9} [a-z]{1,9}\r?\n".prop_map(String::into_bytes);
     prop_oneof![
         prop::collection::vec(resp_request, 1..5).prop_map(|requests| requests.concat()),
         prop::collection::vec(line_request, 1..5).prop_map(|requests| requests.concat()),
@@ -152,33 +107,29 @@ proptest! {
         bytes in any_bytes(),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {
-        let limits = small_limits();
-        let whole = read_in_pieces([bytes.as_slice()], &limits);
-        prop_assert_eq!(&read_in_pieces(bytes.chunks(1), &limits), &whole, "byte by byte");
+        // Small limits, so that random input reaches them.
+        let mut limits = Limits { line_bytes_max: 60, ..Limits::default() };
+        (limits.request_elements_max, limits.request_bytes_max) = (5, 120);
+        let whole = read([bytes.as_slice()], &limits);
+        prop_assert_eq!(&read(bytes.chunks(1), &limits), &whole, "byte by byte");
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
+        cuts.extend([0, bytes.len()]);
         cuts.sort_unstable();
-        let mut pieces = Vec::new();
-        let mut start = 0;
-        for cut in cuts {
-            pieces.push(&bytes[start..cut]);
-            start = cut;
-        }
-        pieces.push(&bytes[start..]);
-        prop_assert_eq!(&read_in_pieces(pieces, &limits), &whole, "in pieces");
+        let pieces = cuts.windows(2).map(|cuts| &bytes[cuts[0]..cuts[1]]);
+        prop_assert_eq!(&read(pieces, &limits), &whole, "in pieces");
     }
 
     #[test]
     fn valid_requests_cut_at_every_position_are_read(bytes in valid_requests()) {
         let limits = Limits::default();
-        let (whole, ended) = read_in_pieces([bytes.as_slice()], &limits);
-        prop_assert!(!ended && !whole.is_empty());
+        let whole = read([bytes.as_slice()], &limits);
         let is_write = |it: &String| it.starts_with("several") || it.starts_with("change");
-        prop_assert!(whole.iter().all(is_write), "{:?}", whole);
+        prop_assert!(!whole.is_empty() && whole.iter().all(is_write), "{:?}", whole);
         for cut in 0..=bytes.len() {
             let (before, after) = bytes.split_at(cut);
-            prop_assert_eq!(&read_in_pieces([before, after], &limits).0, &whole);
+            prop_assert_eq!(&read([before, after], &limits), &whole);
             // A request that was cut off is never carried out.
-            let (seen, _) = read_in_pieces([before], &limits);
+            let seen = read([before], &limits);
             let (is_short, len) = (seen.len() < whole.len(), bytes.len());
             prop_assert!(is_short || cut == len, "cut at {cut} of {len}");
             prop_assert_eq!(&seen[..], &whole[..seen.len()]);
@@ -188,11 +139,8 @@ proptest! {
     #[test]
     fn memory_is_in_proportion_to_what_was_received(bytes in any_bytes()) {
         let limits = Limits::default();
-        let used = allocation_counter::measure(|| {
-            let mut parser = resp::Parser::default();
-            let _ = parser.parse(&bytes, &limits);
-        });
-        let (used, len) = (used.bytes_max, bytes.len());
+        let parse = || drop(resp::Parser::default().parse(&bytes, &limits));
+        let (used, len) = (allocation_counter::measure(parse).bytes_max, bytes.len());
         prop_assert!(used <= 200 + 16 * len as u64, "{used} bytes for {len}");
     }
 }

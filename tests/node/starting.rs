@@ -1,26 +1,25 @@
-//! A start that takes long, and one that fails: what its port answers until the data is read, and
-//! what `--check` says before.
-
-use crate::common;
+//! Starting and stopping: what a port answers until the data is read, what `--check` says before,
+//! and several nodes from one command.
 
 use std::fs;
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use common::cluster::{free_port, row, wait_for};
-use common::disk::{Tmpfs, contents, start};
-use common::http::ask;
-use common::{SOON, Server, Wire, binary, resp, run};
 use kvstore::client::Client;
 use kvstore::config::Configuration;
 use kvstore::error::{Error, Result};
 use kvstore::node::Node;
 use kvstore::server::NodeServer;
 use tempfile::TempDir;
+
+use crate::common::cluster::{self, free_port, free_ports, row, wait_for};
+use crate::common::disk::{Tmpfs, contents, start};
+use crate::common::{MIB, Program, SOON, Server, Wire, assert_like, http, kvstore, lines_of};
+use crate::common::{request, run, run_client, run_kvstore, signal, skip, spawn, wait_until};
 
 /// A server in this process that reads its data until somebody lets it go on.
 struct Starting {
@@ -46,47 +45,33 @@ impl Starting {
         begun.recv().unwrap();
         Starting { port, go_on, served, stopped }
     }
-
-    fn get(&self, target: &str) -> (u16, String) {
-        let response = ask(&mut Wire::connect(self.port), "GET", target, &[], b"");
-        (response.status, response.text())
-    }
 }
 
 #[test]
 fn while_the_data_is_read_probes_are_answered_and_clients_learn_the_reason() {
-    let starting = Starting::new(None);
-    assert_eq!(starting.get("/livez"), (200, "alive\n".into()));
-    let (status, reason) = starting.get("/readyz");
-    assert!(status == 503 && reason.starts_with("not ready: starting: reading the data"));
-    let (status, metrics) = starting.get("/metrics");
-    assert!(status == 200 && metrics.contains("\nkvstore_ready 0\n"), "{metrics}");
-    let (status, reason) = starting.get("/keys/k");
-    assert!(status == 503 && reason.starts_with("reading the data"), "{reason}");
-    for (request, reply) in [
-        (resp(&[b"SET", b"k", b"v"]), "-LOADING reading the data"),
-        (resp(&[b"INFO"]), "-LOADING reading the data"),
-        (b"PUT k v\n".to_vec(), "ERROR reading the data"),
-    ] {
-        let mut wire = Wire::connect(starting.port);
-        wire.ask(request, reply);
-        wire.rest();
-    }
-    let mut put = Command::new(binary());
-    put.args(["client", "localhost", &starting.port.to_string(), "PUT", "k", "v"]);
-    let refused = run(&mut put, "").stderr;
-    assert!(refused.starts_with("Error: the server is starting, try again soon: reading the data"));
+    let Starting { port, go_on, served, .. } = Starting::new(None);
+    let transcript = "
+        GET /livez   -> 200 alive
+        GET /readyz  -> 503 not ready: starting: reading the data…
+        GET /keys/k  -> 503 reading the data…";
+    http::check(port, transcript);
+    let metrics = http::request(&mut Wire::connect(port), "GET /metrics");
+    assert_like(metrics.summary(), "200 …\nkvstore_ready 0\n…");
+    assert_like(Wire::connect(port).last_words(request("SET k v")), "-LOADING reading the data…");
+    assert_like(Wire::connect(port).last_words(request("INFO")), "-LOADING reading the data…");
+    assert_like(Wire::connect(port).last_words("PUT k v\n"), "ERROR reading the data…");
+    let refused = "Error: the server is starting, try again soon: reading the data…";
+    assert_like(run_client(port, "PUT k v").stderr, refused);
     // A client that knows another node asks that one.
     let other = Server::start(&[]);
-    let addresses = vec![format!("localhost:{}", starting.port), other.address()];
+    let addresses = vec![format!("localhost:{port}"), other.address()];
     Client::connect_any(addresses, None, SOON).unwrap().put("k", "v").unwrap();
-    other.connect().ask("GET k\n", "v\n");
-    starting.go_on.send(Ok(())).unwrap();
-    let server = starting.served.join().unwrap().expect("it serves");
-    assert_eq!(server.address.port(), starting.port);
-    let mut wire = Wire::connect(starting.port);
-    wire.ask("GET k\nPUT k v\nGET k\n", "NOT_FOUND\nOK\nv\n");
-    assert_eq!(ask(&mut Wire::connect(starting.port), "GET", "/readyz", &[], b"").status, 200);
+    other.connect().expect_value("k", "v");
+    go_on.send(Ok(())).unwrap();
+    let server = served.join().unwrap().expect("it serves");
+    assert_eq!(server.address.port(), port);
+    Wire::connect(port).check("GET k; SET k v; GET k -> nil; +OK; 'v'");
+    http::check(port, "GET /readyz -> 200");
 }
 
 #[test]
@@ -107,16 +92,11 @@ fn shutdown_ends_a_start_and_a_failure_is_reported() {
 #[test]
 fn a_peer_stays_ready_and_calls_again_until_the_data_is_read() {
     let starting = Starting::new(None);
-    let mut wire = Wire::connect(starting.port);
-    wire.send(resp(&[b"PEER", b"HELLO", b"2"]));
-    assert_eq!(wire.rest(), b"");
+    assert_eq!(Wire::connect(starting.port).last_words(request("PEER HELLO 2")), "");
     let peer = Server::start(&["--peer", &format!("localhost:{}", starting.port)]);
-    let shown = row(&peer, starting.port).unwrap();
-    assert!(shown.contains("state=connecting") && shown.contains("still read its data"), "{shown}");
+    assert_like(row(&peer, starting.port).unwrap(), "…state=connecting…still read its data…");
     // After the time that a new network may take.
-    common::poll("it is ready", || {
-        (common::http::get(&peer, "/readyz").status == 200).then_some(())
-    });
+    wait_until("it is ready", || http::get(&peer, "/readyz").status == 200);
     starting.go_on.send(Ok(())).unwrap();
     let _server = starting.served.join().unwrap().unwrap();
     wait_for(&peer, starting.port, "live");
@@ -126,7 +106,7 @@ fn a_peer_stays_ready_and_calls_again_until_the_data_is_read() {
 #[test]
 fn a_server_listens_on_both_loopback_addresses() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return common::skip("this machine has no ::1");
+        return skip("this machine has no ::1");
     }
     let server = Server::start(&[]);
     let mut other = Wire { stream: TcpStream::connect(("::1", server.port)).unwrap() };
@@ -145,62 +125,124 @@ fn a_start_waits_for_the_port_of_a_process_that_ends() {
     NodeServer::start(Node::new(configuration)).expect("the port is free soon");
 }
 
-/// What `--check` says, which must be the reason of a start that fails, too.
+/// Fails unless `--check` and a start both fail for the same reason, which contains these words.
 #[track_caller]
-fn refused_by_both(words: &[&str]) -> String {
-    let command = || {
-        let mut command = Command::new(binary());
-        command.arg("server").args(words);
-        command
-    };
-    let check = run(command().arg("--check"), "");
-    let start = Server::spawn(command()).expect_err("it must not start");
-    let reason = check.stderr.split("Not sound: ").nth(1).expect("a reason");
-    let code = format!("exit status: {}", check.code.expect("a code"));
-    assert!(start.starts_with(&code) && start.ends_with(reason), "{check:?} {start:?}");
-    reason.into()
+fn expect_refusal_by_both(options: &str, reason: &str) {
+    let check = run_kvstore(format!("server {options} --check"));
+    let start = Server::spawn(kvstore(format!("server {options}"))).expect_err("it must not start");
+    let (_, said) = check.stderr.split_once("Not sound: ").expect("a reason");
+    assert_like(said, format!("…{reason}…"));
+    assert_like(start, format!("exit status: {}…{said}", check.code.unwrap()));
 }
 
 #[test]
 fn a_check_refuses_what_a_start_refuses() {
     let (other, folder) = (Server::start(&[]), TempDir::new().unwrap());
-    let in_folder = |name: &str| folder.path().join(name).display().to_string();
-    fs::write(in_folder("file"), "").unwrap();
-    for (words, reason) in [
-        (&[&*other.port.to_string()][..], "is in use"),
-        (&["0", "--bind", "192.0.2.1", "--insecure"], "is no address of this machine"),
-        (&["0", "--data-dir", &in_folder("file")], "Not a directory"),
-        (&["0", "--data-dir", &in_folder("file/data")], "cannot use the data directory"),
-        (
-            &["0", "--bind", "0.0.0.0", "--insecure", "--raft", "--data-dir", &in_folder("data")],
-            "other nodes cannot be told where this node is",
-        ),
-    ] {
-        let said = refused_by_both(words);
-        assert!(said.contains(reason), "{said}");
-    }
+    fs::write(folder.path().join("file"), "").unwrap();
+    let data = |name: &str| format!("0 --data-dir '{}/{name}'", folder.path().display());
+    expect_refusal_by_both(&other.port.to_string(), "is in use");
+    expect_refusal_by_both("0 --bind 192.0.2.1 --insecure", "is no address of this machine");
+    expect_refusal_by_both(&data("file"), "Not a directory");
+    expect_refusal_by_both(&data("file/data"), "cannot use the data directory");
+    let everywhere = data("data") + " --bind 0.0.0.0 --insecure --raft";
+    expect_refusal_by_both(&everywhere, "other nodes cannot be told where this node is");
 }
 
 #[test]
 fn a_check_writes_like_a_start_and_leaves_nothing_behind() {
-    let Some(disk) = Tmpfs::mount(1) else {
-        return;
-    };
+    let Some(disk) = Tmpfs::mount(1) else { return };
     let (old, new) = (disk.path().join("old"), disk.path().join("new/data"));
-    let [old, new] = [&old, &new].map(|path| path.to_str().unwrap());
-    let check = |path: &str| {
-        run(Command::new(binary()).args(["server", "0", "--check", "--data-dir", path]), "")
-    };
-    drop(start(Path::new(old), &[]));
-    let before = contents(Path::new(old));
-    assert_eq!((check(old).code, check(new).code), (Some(0), Some(0)));
+    let check = |path| run(kvstore("server 0 --check --data-dir").arg(path), "");
+    drop(start(&old, &[]));
+    let before = contents(&old);
+    check(&old).success();
+    check(&new).success();
     disk.fill(true);
     // It would serve its data, and refuse writes.
-    let full = check(old);
-    assert!(full.code == Some(0) && full.stderr.contains("a start would be read-only"), "{full:?}");
+    check(&old).expect(0, "…", "…a start would be read-only…");
     disk.fill(false);
-    let remounted = Command::new("mount").args(["-o", "remount,ro"]).arg(disk.path()).status();
-    assert!(remounted.unwrap().success());
-    assert!(refused_by_both(&["0", "--data-dir", old]).contains("Read-only file system"));
-    assert_eq!(contents(Path::new(old)), before);
+    run(Command::new("mount").args(["-o", "remount,ro"]).arg(disk.path()), "").success();
+    expect_refusal_by_both(&format!("0 --data-dir '{}'", old.display()), "Read-only file system");
+    assert_eq!(contents(&old), before);
+}
+
+/// As systemd stops it: what still runs when the command has ended is killed.
+#[test]
+fn a_shutdown_returns_when_the_server_has_ended() {
+    let folder = TempDir::new().unwrap();
+    let options = ["--data-dir", folder.path().to_str().unwrap(), "--cluster", "stop"];
+    let mut first = Server::start(&options);
+    let second = cluster::start(&["--cluster", "stop"], &[&first]);
+    first.connect().set("name", "Dylan");
+    cluster::wait_for_value(&second, "name", Some("Dylan"));
+    first.connect().set("last", vec![b'x'; 20 * MIB]);
+    run_client(first.port, "SHUTDOWN").expect(0, "OK\n", "…");
+    second.connect().check(&format!("STRLEN last -> :{}", 20 * MIB));
+    Server::start_on(first.port, &options, &[]);
+    assert_eq!(first.exit_code(), Some(0));
+}
+
+/// Runs a command that starts several nodes, until they serve. Returns it and its log.
+fn start_several(command: &mut Command) -> (Program, impl Iterator<Item = String> + use<>) {
+    let mut program = Program(spawn(command));
+    let (mut lines, log) = (lines_of(program.0.stdout.take()), lines_of(program.0.stderr.take()));
+    assert!(lines.any(|line| line.starts_with("Server started on ports ")));
+    thread::spawn(move || lines.for_each(drop));
+    (program, log)
+}
+
+#[test]
+fn several_nodes_in_one_terminal_outlive_one_of_them() {
+    let (port, folder) = (free_ports(3), TempDir::new().unwrap());
+    let path = format!("{}/it's $HOME (1)", folder.path().display());
+    let three = || kvstore(format!("server {port} --nodes 3 --raft"));
+    let (nodes, mut log) = start_several(three().args(["--data-dir", &path]));
+    wait_until("there is a leader", || run_client(port + 1, "PUT name Dylan").stdout == "OK\n");
+    wait_until("all may vote", || Wire::connect(port).number("raft_voters") == 3);
+    signal(Wire::connect(port).info("process_id").parse().unwrap(), "KILL");
+    assert_eq!(run_client(port + 2, "GET name").stdout, "Dylan\n");
+    // The first command would begin a second cluster beside the others.
+    run(&mut three(), "").expect(1, "", &format!("…port {} is in use…", port + 1));
+    // So would this directory, which holds those of all nodes.
+    let alone = run(kvstore(format!("server {port} --raft --data-dir")).arg(&path), "");
+    assert_like(alone.stderr, format!("…say --data-dir {path}/{port}…"));
+    // And several nodes would begin anew beside the data of a single one.
+    let mut several = kvstore(format!("server {} --nodes 3 --data-dir", free_ports(3)));
+    let refused = run(several.arg(format!("{path}/{port}")), "");
+    assert_like(refused.stderr, "…has the data of a single node…");
+    // The log says how to start the killed node again.
+    let said = log.find(|line| line.starts_with(&format!("{port} | ended ("))).unwrap();
+    assert_like(said, format!("…the same command with --only {port} does"));
+    let mut again = three();
+    again.args(["--data-dir", &path, "--only", &port.to_string()]);
+    let again = Server::spawn(again).expect("it starts again");
+    assert_eq!(again.port, port);
+    // The others end with the process that started them.
+    drop(nodes);
+    wait_until("they have ended", || TcpStream::connect(("127.0.0.1", port + 2)).is_err());
+}
+
+/// Enter starts a stopped node again, and nothing is left behind.
+#[test]
+fn a_demo_survives_its_leader() {
+    let (port, folder) = (free_ports(3), TempDir::new().unwrap());
+    let command = format!("server {port} --demo");
+    let (mut demo, mut log) = start_several(kvstore(&command).env("TMPDIR", folder.path()));
+    assert_eq!(run_client(port + 1, "PUT name Dylan").stdout, "OK\n");
+    assert_eq!(run_client(port, "SHUTDOWN").stdout, "OK\n");
+    let serves = |port| run_client(port, "GET name").stdout == "Dylan\n";
+    wait_until("another node leads", || serves(port + 2));
+    let said = log.find_map(|line| Some(line.split_once("the same command with ")?.1.to_string()));
+    thread::spawn(move || log.for_each(drop));
+    let mut again = kvstore(command);
+    again.args(said.expect("a way to start it").trim_end_matches(" does").split(' '));
+    let again = Server::spawn(again).expect("it starts again in another terminal");
+    wait_until("it is back", || serves(port));
+    drop(again);
+    wait_until("Enter has started it", || {
+        demo.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        serves(port)
+    });
+    drop(demo);
+    wait_until("its data is gone", || fs::read_dir(&folder).unwrap().next().is_none());
 }
