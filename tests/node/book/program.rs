@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::document::Document;
-use crate::common::{self, Server, quoted, repository};
+use crate::common::{self, Server, repository, run};
 
 #[test]
 #[ignore = "builds the library once more"]
@@ -16,12 +16,8 @@ fn the_program_works_in_a_new_project() {
     let server = Server::start(&[]);
     let folder = tempfile::tempdir().expect("a folder");
     let project = folder.path().join("hello");
-    let cargo = |words: &[&str]| {
-        let mut cargo = Command::new(env!("CARGO"));
-        let output = common::run(cargo.args(words).current_dir(folder.path()), "");
-        assert!(output.code == Some(0), "cargo {words:?}: {}", output.stderr);
-    };
-    cargo(&["new", "--quiet", "--vcs", "none", "hello"]);
+    let cargo = || Command::new(env!("CARGO"));
+    run(cargo().args(["new", "--quiet", "--vcs", "none"]).arg(&project), "").success();
     let path = repository().display().to_string();
     let dependencies = format!("[dependencies]\n{}\n", dependency.replace("../kvstore", &path));
     let manifest = project.join("Cargo.toml");
@@ -36,11 +32,8 @@ fn the_program_works_in_a_new_project() {
     std::fs::write(main, program.replace("localhost:8080", &port)).expect("written");
     // Where most of the library's own packages are built already, with this profile.
     let target = common::binary().parent().and_then(Path::parent).expect("a target directory");
-    let mut run = Command::new(env!("CARGO"));
-    run.args(["run", "--quiet", "--offline", "--target-dir"]).arg(target).current_dir(&project);
-    run.env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only");
-    let output = common::run(&mut run, "");
-    assert!(output.code == Some(0), "{}: {}", quoted(project.display()), output.stderr);
-    let mut wire = server.connect();
-    wire.ask("GET name\n", "Dylan\n");
+    let mut command = cargo();
+    command.args(["run", "--quiet", "--offline", "--target-dir"]).arg(target).current_dir(&project);
+    run(command.env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only"), "").success();
+    server.connect().expect_value("name", "Dylan");
 }

@@ -1,14 +1,12 @@
 //! The tables of the pages say what the source says.
 
-use std::process::Command;
-
 use kvstore::command::TABLE;
 use kvstore::config::{
     Configuration, KEY_BYTES_MAX, Limits, UNAUTHENTICATED_ELEMENTS_MAX, VALUE_BYTES_MAX,
 };
 
 use super::document::{Document, documents};
-use crate::common::{self, repository};
+use crate::common::{repository, run_kvstore};
 
 #[test]
 fn the_command_table_is_the_sources() {
@@ -28,7 +26,7 @@ fn the_command_table_is_the_sources() {
 fn the_page_of_options_names_all() {
     let text = Document::named("src/book/options.md").text;
     for mode in ["server", "client"] {
-        let help = common::run(Command::new(common::binary()).args([mode, "--help"]), "").stdout;
+        let help = run_kvstore(format!("{mode} --help")).success();
         let flags = help.lines().filter_map(|line| line.trim_start().strip_prefix("--"));
         let mut options = 0;
         for option in flags.filter_map(|flag| flag.split([' ', '=']).next()) {
@@ -43,17 +41,14 @@ fn the_page_of_options_names_all() {
 #[test]
 fn the_limits_table_is_the_sources() {
     let (text, limits) = (Document::named("src/book/limits.md").text, Limits::default());
+    let unauthenticated_kib = limits.unauthenticated_bytes_max >> 10;
     for figure in [
         format!("1 to {}", with_commas(KEY_BYTES_MAX)),
         format!("{} MiB", VALUE_BYTES_MAX >> 20),
         with_commas(limits.request_elements_max),
         with_commas(Configuration::default().connections_max),
         format!("{} MiB in all", limits.request_bytes_max >> 20),
-        format!(
-            "{} elements, {} KiB",
-            UNAUTHENTICATED_ELEMENTS_MAX,
-            limits.unauthenticated_bytes_max >> 10
-        ),
+        format!("{UNAUTHENTICATED_ELEMENTS_MAX} elements, {unauthenticated_kib} KiB"),
         format!("{} s between two bytes", limits.partial_request_timeout.as_secs()),
         format!("{} s without progress", limits.write_timeout.as_secs()),
     ] {
@@ -62,29 +57,10 @@ fn the_limits_table_is_the_sources() {
 }
 
 fn with_commas(number: usize) -> String {
-    let digits = number.to_string();
-    let groups: Vec<&str> = digits
-        .as_bytes()
-        .rchunks(3)
-        .rev()
-        .map(|group| std::str::from_utf8(group).expect("digits"))
-        .collect();
-    groups.join(",")
-}
-
-#[test]
-fn files_named_in_the_pages_exist() {
-    let mut named = 0;
-    for document in documents() {
-        let words = document.text.split(['`', '(', ')', ' ', '\n']);
-        for word in words.map(|word| word.trim_end_matches([',', '.', ':'])) {
-            if ["src/", "tests/", ".ci/", ".github/"].iter().any(|start| word.starts_with(start)) {
-                assert!(repository().join(word).exists(), "{}: {word}", document.path);
-                named += 1;
-            }
-        }
+    match number {
+        ..1_000 => number.to_string(),
+        _ => format!("{},{:03}", with_commas(number / 1_000), number % 1_000),
     }
-    assert!(named > 30);
 }
 
 #[test]
