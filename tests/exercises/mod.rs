@@ -1,59 +1,73 @@
 //! Judges programs whose verdict is known.
 
-use crate::common;
-
 use std::process::Command;
 use std::{fs, thread};
 
-/// The first store keeps its first promises, and breaks the others for the reasons that its page
-/// names. The third and the real one with `--raft` keep all, the second and the real one without it
-/// all but those of the counter.
-#[test]
-fn the_judge_knows_which_promise_broke() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = |name: &str| folder.path().join(name).display().to_string();
-    let [judge, first, second, third] = ["judge", "first", "second", "third"].map(path);
-    for (source, program) in [
-        ("tests/exercises/judge.rs", &judge),
-        ("src/book/first.rs", &first),
-        ("src/book/second.rs", &second),
-        ("src/book/third.rs", &third),
-    ] {
-        let arguments = ["--edition=2024", "-Copt-level=1", "-Dwarnings", source, "-o", program];
-        assert_eq!(common::run(Command::new("rustc").args(arguments), "").code, Some(0));
-    }
-    let program = format!("PROGRAM_OF_TESTS={}", common::binary().display());
-    let store = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/exercises/kvstore.sh");
-    let adds = "INCR adds one";
-    let of_first = ["", "", "A value has", "survives `kill -9`", "In the end", "has missed"];
-    let of_first = [&of_first[..], &["has missed", adds, adds, adds, adds]].concat();
-    let of_store = [&[""; 7][..], &[adds; 4]].concat();
+use crate::common::{binary, repository, run};
+
+/// For each step, a part of what the judge prints.
+type Verdicts = [&'static str; 11];
+
+const OK: &str = ": passed";
+const COUNTER: &str = "INCR adds one";
+const MISSED: &str = "has missed";
+/// The first store breaks its promises for the reasons that its page names.
+#[rustfmt::skip]
+const FIRST: Verdicts = [
+    OK, OK, "A value has", "survives `kill -9`", "In the end", MISSED, MISSED,
+    COUNTER, COUNTER, COUNTER, COUNTER,
+];
+const EVENTUAL: Verdicts = [OK, OK, OK, OK, OK, OK, OK, COUNTER, COUNTER, COUNTER, COUNTER];
+const CONSENSUS: Verdicts = [OK; 11];
+
+/// Judges each store in each group of steps, all at the same time. A store is one of the book, or
+/// the real one with this variable.
+fn judge(stores: &[(&str, Verdicts)], groups: &[&[usize]], optimization: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let compile = |source: &str| {
+        let program = format!("{}/{}", folder.path().display(), source.replace('/', "-"));
+        let arguments = ["--edition=2024", optimization, "-Dwarnings", source, "-o", &program];
+        run(Command::new("rustc").args(arguments), "").success();
+        program
+    };
+    let judge = compile("tests/exercises/judge.rs");
+    let real = repository().join("tests/exercises/kvstore.sh").display().to_string();
     thread::scope(|scope| {
-        let programs = [
-            (vec![&*first], of_first),
-            (vec![&*second], of_store.clone()),
-            (vec![&*third], vec![""; 11]),
-            (vec!["env", &program, store], of_store),
-            (vec!["env", &program, "KVSTORE_RAFT=true", store], vec![""; 11]),
-        ];
-        for (index, (words, promises)) in programs.into_iter().enumerate() {
-            // The last four steps take as long as the others.
-            let steps: Vec<(&str, usize)> = promises.into_iter().zip(1..).collect();
-            for steps in steps.chunks(7).map(<[_]>::to_vec) {
+        for (index, (store, verdicts)) in stores.iter().enumerate() {
+            let words = match store.contains('=') {
+                true => vec!["env".into(), store.to_string(), real.clone()],
+                false => vec![compile(&format!("src/book/{store}.rs"))],
+            };
+            for steps in groups {
                 // Each judge has its own folder beside it.
-                let judge_of_these = format!("{judge}-{index}-{}", steps.len());
-                fs::hard_link(&judge, &judge_of_these).expect("a link");
+                let own = folder.path().join(format!("judge-{index}-{}", steps[0]));
+                fs::hard_link(&judge, &own).unwrap();
                 let words = words.clone();
                 scope.spawn(move || {
-                    for (promise, step) in steps {
-                        let mut command = Command::new(&judge_of_these);
-                        let judged = common::run(command.arg(step.to_string()).args(&words), "");
-                        let expected = if promise.is_empty() { ": passed" } else { promise };
-                        assert!(judged.stdout.contains(expected), "{step} {words:?}: {judged:?}");
-                        assert_eq!(judged.code, Some(i32::from(!promise.is_empty())));
+                    for (step, verdict) in steps.iter().map(|step| (step, verdicts[step - 1])) {
+                        let mut judge = Command::new(&own);
+                        judge.arg(step.to_string()).args(&words).env("PROGRAM_OF_TESTS", binary());
+                        let (judged, code) = (run(&mut judge, ""), i32::from(verdict != OK));
+                        let is_right = judged.code == Some(code) && judged.stdout.contains(verdict);
+                        assert!(is_right, "step {step} of {store}: {judged:?}");
                     }
                 });
             }
         }
     });
+}
+
+#[test]
+fn the_judge_knows_which_promise_of_one_node_broke() {
+    judge(&[("first", FIRST), ("KVSTORE_RAFT=false", EVENTUAL)], &[&[1, 2, 3, 4]], "-Copt-level=0");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn the_judge_knows_which_promise_broke() {
+    let of_book = [("first", FIRST), ("second", EVENTUAL), ("third", CONSENSUS)];
+    let real = [("KVSTORE_RAFT=false", EVENTUAL), ("KVSTORE_RAFT=true", CONSENSUS)];
+    // The last four steps take as long as the others.
+    let groups: [&[usize]; 2] = [&[1, 2, 3, 4, 5, 6, 7], &[8, 9, 10, 11]];
+    judge(&[&of_book[..], &real].concat(), &groups, "-Copt-level=1");
 }
