@@ -3,13 +3,11 @@
 //! Other load can spoil a comparison but not make it better than it is: so there are up to three
 //! tries.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 mod common;
 
 use common::measure::{alone, median, one_of_three};
 use common::raft::RaftCluster;
-use common::{Server, binary, have, resp, run};
+use common::{Server, have, require, resp, run, run_kvstore};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -22,34 +20,21 @@ const ROUNDS: usize = 3;
 fn redis_benchmark(port: u16, command: &str, pipeline: u32, requests: u32) -> f64 {
     let arguments =
         format!("-p {port} -t {command} -c 50 -P {pipeline} -n {requests} -d 64 -r {KEYS} --csv");
-    let output = run(Command::new("redis-benchmark").args(arguments.split(' ')), "");
-    let row = output
-        .stdout
-        .lines()
-        .find(|line| line.starts_with(&format!("\"{}\"", command.to_uppercase())));
-    let figure = row.and_then(|row| row.split('"').nth(3)).and_then(|figure| figure.parse().ok());
-    figure.unwrap_or_else(|| panic!("no figure for {command} in {output:?}"))
+    let table = run(Command::new("redis-benchmark").args(arguments.split(' ')), "").success();
+    figure(&table.replace(['"', ','], " "), command)
 }
 
 /// Requests per second, by `kvstore bench`.
 fn bench(port: u16, command: &str, pipeline: u32) -> f64 {
-    let reads = if command == "get" { 100 } else { 0 };
-    let arguments = format!(
-        "bench 127.0.0.1 {port} --pipeline {pipeline} --keys {KEYS} --reads {reads} --seconds 2"
-    );
-    let output = run(Command::new(binary()).args(arguments.split(' ')), "");
-    let row = output
-        .stdout
-        .lines()
-        .find(|line| line.split_whitespace().nth(1) == Some(&command.to_uppercase()));
-    let figure =
-        row.and_then(|row| row.split_whitespace().nth(2)).and_then(|figure| figure.parse().ok());
-    figure.unwrap_or_else(|| panic!("no figure for {command} in {output:?}"))
+    let reads = if command == "GET" { 100 } else { 0 };
+    let load = format!("--pipeline {pipeline} --keys {KEYS} --reads {reads} --seconds 2");
+    figure(&run_kvstore(format!("bench 127.0.0.1 {port} {load}")).success(), command)
 }
 
-/// The median of the ratios of two measurements, taken in turn.
-fn ratio(one: impl Fn() -> f64, other: impl Fn() -> f64) -> f64 {
-    median((0..ROUNDS).map(|_| one() / other()).collect())
+/// The number behind the name of a command in a table.
+fn figure(table: &str, command: &str) -> f64 {
+    let word = table.split_whitespace().skip_while(|word| *word != command).nth(1);
+    word.and_then(|word| word.parse().ok()).unwrap_or_else(|| panic!("no {command} in {table}"))
 }
 
 /// `MSET` of 300,000 keys.
@@ -99,16 +84,13 @@ fn an_export_with_one_key_that_expires() {
     let _alone = alone();
     let server = Server::start(&[]);
     server.connect().ask(long_mset(), "+OK\r\n");
-    let export_after = |options: &[&[u8]]| {
-        server
-            .connect()
-            .ask(resp(&[&[&b"SET"[..], b"session", b"1"], options].concat()), "+OK\r\n");
-        let (arguments, began) =
-            (["export", "localhost", &server.port.to_string()], Instant::now());
-        assert_eq!(run(Command::new(binary()).args(arguments), "").code, Some(0));
+    let export_after = |request: &str| {
+        assert_eq!(server.connect().query(request), "+OK");
+        let began = Instant::now();
+        run_kvstore(format!("export localhost {}", server.port)).success();
         began.elapsed().as_secs_f64()
     };
-    let ratio = || export_after(&[b"EX", b"1000"]) / export_after(&[]);
+    let ratio = || export_after("SET session 1 EX 1000") / export_after("SET session 1");
     let ratios: Vec<f64> = (0..11).map(|_| ratio()).collect();
     println!("{:.2} times as long as without it", median(ratios));
 }
@@ -116,28 +98,22 @@ fn an_export_with_one_key_that_expires() {
 #[test]
 #[ignore = "takes half a minute of both processors"]
 fn the_bench_agrees_with_redis_benchmark() {
-    if !have("redis-benchmark", "redis-tools") {
-        return;
-    }
+    require!(have("redis-benchmark", "redis-tools"));
     let server = Server::start(&[]);
-    redis_benchmark(server.port, "set", 32, 5 * KEYS);
+    redis_benchmark(server.port, "SET", 32, 5 * KEYS);
     // Unpipelined, `redis-benchmark` needs a whole processor for itself, and so shows less.
     for (command, pipeline, requests, most) in [
-        ("set", 1, 250_000, 2.5),
-        ("get", 1, 250_000, 2.5),
-        ("set", 16, 2_500_000, 2.0),
-        ("get", 16, 2_500_000, 2.0),
+        ("SET", 1, 250_000, 2.5),
+        ("GET", 1, 250_000, 2.5),
+        ("SET", 16, 2_500_000, 2.0),
+        ("GET", 16, 2_500_000, 2.0),
     ] {
-        one_of_three(
-            &format!("{command} at pipeline {pipeline}, times what redis-benchmark says"),
-            || {
-                let port = server.port;
-                ratio(
-                    || bench(port, command, pipeline),
-                    || redis_benchmark(port, command, pipeline, requests),
-                )
-            },
-            |ratio| (0.5..most).contains(ratio),
-        );
+        let ratio = |_| {
+            let ours = bench(server.port, command, pipeline);
+            ours / redis_benchmark(server.port, command, pipeline, requests)
+        };
+        let what = format!("{command} at pipeline {pipeline}, times what redis-benchmark says");
+        let measure = || median((0..ROUNDS).map(ratio).collect());
+        one_of_three(&what, measure, |ratio| (0.5..most).contains(ratio));
     }
 }

@@ -47,12 +47,10 @@ fn a_put_of_the_same_length_allocates_nothing_and_another_once() {
     let node = Node::new(Configuration::default());
     node.serving.open();
     let mut batch = Batch::default();
-    node.operate(&Operation::put(b"key", b"value1"), &mut batch).unwrap();
-    let same = allocation_counter::measure(|| {
-        drop(node.operate(&Operation::put(b"key", b"value2"), &mut batch).unwrap())
-    });
-    let longer = allocation_counter::measure(|| {
-        drop(node.operate(&Operation::put(b"key", b"a longer value"), &mut batch).unwrap())
-    });
-    assert_eq!((same.count_total, longer.count_total), (0, 1));
+    let mut put = |value: &[u8]| {
+        let put = || drop(node.operate(&Operation::put(b"key", value), &mut batch).unwrap());
+        allocation_counter::measure(put).count_total
+    };
+    put(b"value1");
+    assert_eq!((put(b"value2"), put(b"a longer value")), (0, 1));
 }

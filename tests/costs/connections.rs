@@ -4,7 +4,6 @@ use crate::common;
 
 use common::measure::{median, one_of_three};
 use common::{Server, Wire, resp};
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -30,7 +29,7 @@ fn idle_connections_are_held_while_others_are_served(count: usize) {
     let (empty, crowded) =
         (Server::start(&[]), Server::start(&["--max-connections", &(count + 10).to_string()]));
     for server in [&empty, &crowded] {
-        server.connect().ask(resp(&[b"SET", b"k", b"v"]), "+OK\r\n");
+        server.connect().set("k", "v");
     }
     let resident = |server: &Server| common::resident_bytes(server.pid());
     let before = resident(&crowded);
@@ -42,18 +41,10 @@ fn idle_connections_are_held_while_others_are_served(count: usize) {
     assert!(each < most, "{each} bytes of memory for each idle connection");
     // In alternation, so that a busy machine slows both.
     let compare = || median((0..7).map(|_| throughput(&crowded) / throughput(&empty)).collect());
-    let what = format!("speed of others with {count} idle connections");
-    let ratio = one_of_three(&what, compare, |ratio| *ratio > 0.7);
+    let what = format!("speed of others beside {count} idle connections of {each} bytes");
+    one_of_three(&what, compare, |ratio| *ratio > 0.7);
     // All of them are still there.
     idle.iter_mut().for_each(|wire| wire.ask("GET k\n", "v\n"));
-    let _ = Write::write_all(
-        &mut std::io::stderr(),
-        format!(
-            "{count} idle connections: {each} bytes each, others served at {ratio:.2} of full \
-             speed\n"
-        )
-        .as_bytes(),
-    );
 }
 
 #[test]
@@ -81,10 +72,7 @@ fn clients_that_come_at_once_wait_in_the_queue_of_the_system() {
     let connected: Vec<_> =
         (0..400).map(|_| TcpStream::connect_timeout(&address, timeout)).collect();
     common::signal(server.pid(), "CONT");
-    for mut stream in connected.into_iter().map(|it| it.expect("the queue has room")) {
-        stream.write_all(b"PING\n").expect("sent");
-        let mut reply = [0; 5];
-        stream.read_exact(&mut reply).expect("answered");
-        assert_eq!(&reply, b"PONG\n");
+    for stream in connected {
+        Wire { stream: stream.expect("the queue has room") }.ask("PING\n", "PONG\n");
     }
 }

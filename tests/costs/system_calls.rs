@@ -1,10 +1,9 @@
 //! What the server asks of the kernel: one write for all requests of a read, nothing while idle.
 
-use crate::common;
-
-use common::{Server, binary, poll, resp};
 use std::process::Command;
 use std::time::Duration;
+
+use crate::common::{Server, binary, have, request, require, wait_until};
 
 /// A server whose socket reads and writes are traced into a file, one line each.
 struct Traced {
@@ -25,10 +24,8 @@ impl Traced {
     /// How often the server made this call.
     fn count(&self, call: &str) -> usize {
         let trace = std::fs::read_to_string(self.file.path()).expect("a trace");
-        trace
-            .lines()
-            .filter(|line| line.contains(&format!(" {call}(")) && !line.contains("resumed"))
-            .count()
+        let is_call = |it: &&str| it.contains(&format!(" {call}(")) && !it.contains("resumed");
+        trace.lines().filter(is_call).count()
     }
 }
 
@@ -42,35 +39,27 @@ impl Drop for Traced {
 
 #[test]
 fn all_requests_of_a_read_are_answered_with_one_write() {
-    if !common::have("strace", "strace") {
-        return;
-    }
+    require!(have("strace", "strace"));
     let traced = Traced::start();
     let mut wire = traced.server.connect();
+    let mut pipeline = || wire.ask(request("GET key").repeat(100), b"$-1\r\n".repeat(100));
     // The read buffer grows to what comes; after that 100 requests fit into one read.
-    for _ in 0..4 {
-        wire.ask(resp(&[b"GET", b"key"]).repeat(100), b"$-1\r\n".repeat(100));
-    }
+    (0..4).for_each(|_| pipeline());
     let before = traced.count("sendto");
-    wire.ask(resp(&[b"GET", b"key"]).repeat(100), b"$-1\r\n".repeat(100));
-    assert_eq!(
-        poll("the trace is written", || Some(traced.count("sendto") - before)
-            .filter(|count| *count > 0)),
-        1
-    );
+    pipeline();
+    wait_until("the trace is written", || traced.count("sendto") > before);
+    assert_eq!(traced.count("sendto"), before + 1);
 }
 
 #[test]
 fn an_idle_connection_costs_no_system_calls() {
-    if !common::have("strace", "strace") {
-        return;
-    }
+    require!(have("strace", "strace"));
     let traced = Traced::start();
     let mut wire = traced.server.connect();
     wire.ask("PING\n", "PONG\n");
     std::thread::sleep(Duration::from_millis(500)); // What is measured is that nothing happens.
     let reads = traced.count("recvfrom");
-    // A thread reads once, looks at most 16 times and sleeps in one more read: before the request
+    // A thread reads once, polls at most 16 times and blocks in one more read: before the request
     // and after it.
     assert!(reads <= 2 * 18, "{reads} reads for one request");
 }
