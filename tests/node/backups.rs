@@ -135,11 +135,12 @@ fn a_backup_brings_back_what_was_exported_or_is_refused() {
 fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
     require!(have_redis());
     let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start());
+    // All lengths are even, so no value expires.
     let mut data: Data =
-        (0..2_000).map(|i| ((0, format!("key {i}").into()), vec![b'v'; i])).collect();
-    data.insert((0, (0..=255).collect()), b"\r\n*3\r\n$3\r\nSET\r\n\0\xff".to_vec());
+        (0..2_000).map(|i| ((0, format!("key {i}").into()), vec![b'v'; 2 * i])).collect();
+    data.insert((0, (0..=255).collect()), b"\r\n*3\r\n$3\r\nSET\r\n\0\xff\n".to_vec());
     data.insert((0, vec![b'k'; 65_536]), vec![b'x'; 3_000_000]);
-    data.insert((3, b"key 1".to_vec()), b"of another database".to_vec());
+    data.insert((3, b"key 1".to_vec()), b"in database 3.".to_vec());
     fill(&ours, &data);
     ours.connect().check("SET deleted 1; DEL deleted -> +OK; :1");
     for (from, to) in [(ours.port, redis.port), (ours.port, other.port), (redis.port, back.port)] {
@@ -147,7 +148,7 @@ fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
         assert!(found(to) == data, "from port {from} to port {to}");
     }
     let only = run_kvstore(format!("export 127.0.0.1 {} --database 3", ours.port));
-    only.expect(0, "…of another database…", "exported 1 keys in …");
+    only.expect(0, "…in database 3.…", "exported 1 keys in …");
     assert_eq!(only.stdout.matches("\r\nSET\r\n").count(), 1);
 }
 
@@ -161,7 +162,8 @@ fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
     let exported = run_kvstore(format!("export 127.0.0.1 {}", redis.port));
     exported.expect(1, "…", "…exported 2 keys in…It lacks 1 keys, 'list': …");
     redis_cli(ours.port, "--pipe", exported.stdout).expect(0, "…errors: 0,…", "");
-    ours.connect().check("PEXPIRETIME session -> :9999999999999");
+    // The export adds `TIME` and `PTTL`, and Redis reads its clock again between the two.
+    ours.connect().check("PEXPIRETIME session -> :9999999999…");
 }
 
 #[test]

@@ -232,10 +232,13 @@ fn a_demo_survives_its_leader() {
     assert_eq!(run_client(port, "SHUTDOWN").stdout, "OK\n");
     let serves = |port| run_client(port, "GET name").stdout == "Dylan\n";
     wait_until("another node leads", || serves(port + 2));
-    let said = log.find_map(|line| Some(line.split_once("the same command with ")?.1.to_string()));
+    let said =
+        log.find_map(|line| Some(line.split_once("command with --data-dir ")?.1.to_string()));
     thread::spawn(move || log.for_each(drop));
-    let mut again = kvstore(command);
-    again.args(said.expect("a way to start it").trim_end_matches(" does").split(' '));
+    let (directory, rest) = said.as_ref().and_then(|it| it.split_once(" --only ")).expect("advice");
+    assert_eq!(rest, format!("{port} does"));
+    let mut again = kvstore(format!("{command} --only {port} --data-dir"));
+    again.arg(directory.trim_matches('\''));
     let again = Server::spawn(again).expect("it starts again in another terminal");
     wait_until("it is back", || serves(port));
     drop(again);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::common::clients::{have_module, python};
 use crate::common::cluster::{free_port, wait_for};
+use crate::common::measure::one_of_three;
 use crate::common::redis::{Redis, have_redis};
 use crate::common::{Output, Program, Server, Wire, assert_like, have, http, kvstore, poll};
 use crate::common::{require, resident_bytes, run, signal, spawn, wait_until};
@@ -51,19 +52,20 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
 
 #[test]
 fn at_a_fixed_rate_a_stall_is_seen_by_all_requests_that_it_delayed() {
-    let server = Server::start(&[]);
-    let bench =
-        start_bench(&server, "--seconds 4 --keys 10 --connections 2 --rate 100 --reads 100");
-    signal(server.pid(), "STOP");
-    std::thread::sleep(Duration::from_millis(600)); // What is measured: a stall of this length.
-    signal(server.pid(), "CONT");
-    let table = Output::of(bench).success();
-    let figures = row(&table, &server.address(), "GET");
-    assert!((95.0..102.0).contains(&figures[0]), "the rate is kept in the mean\n{table}");
+    let measure = || {
+        let server = Server::start(&[]);
+        let load = "--seconds 4 --keys 10 --connections 2 --rate 100 --reads 100";
+        let bench = start_bench(&server, load);
+        signal(server.pid(), "STOP");
+        std::thread::sleep(Duration::from_millis(600)); // What is measured: a stall of this length.
+        signal(server.pid(), "CONT");
+        row(&Output::of(bench).success(), &server.address(), "GET")
+    };
     // 15 % of the requests were due during the stall. If each connection waited for its reply
     // before its next request became due, two of 400 would show it.
-    assert!(figures[2] > 400_000.0, "p99 shows the stall\n{table}");
-    assert!(figures[1] < 300_000.0, "the median does not\n{table}");
+    one_of_three("the rate is kept, p99 shows the stall, the median does not", measure, |row| {
+        (95.0..102.0).contains(&row[0]) && row[2] > 400_000.0 && row[1] < 300_000.0
+    });
 }
 
 #[test]

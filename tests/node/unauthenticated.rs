@@ -26,12 +26,6 @@ fn authenticated(port: u16) -> Wire {
     wire
 }
 
-/// Sends until the server closes the connection or stops reading.
-fn send_what_is_taken(wire: &mut Wire, bytes: &[u8]) {
-    wire.stream.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
-    let _ = wire.stream.write_all(bytes);
-}
-
 #[test]
 fn a_tls_client_gets_an_error_about_tls_and_not_about_the_password() {
     let server = Server::with_password("secret", &[]);
@@ -91,17 +85,21 @@ fn a_connection_that_was_a_peers_leaves_no_descriptor_behind() {
 #[test]
 fn before_the_password_a_connection_can_make_the_server_hold_little() {
     let server = Server::with_password("secret", &[]);
-    authenticated(server.port);
+    // The code that answers is resident before the measurement begins.
+    server.connect().check(&format!("PING; AUTH secret -> {NOAUTH}; +OK"));
+    http::check(server.port, "GET /livez -> 200 \n GET /keys -> 401");
     let before = resident_bytes(server.pid());
     let head = "GET /livez HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4194304\r\n\r\n";
     let long_body = [head.as_bytes(), &vec![b'x'; 4 * MIB]].concat();
     let unread_replies = request("PING").repeat(MIB / 2);
-    let mut wires = [(); 12].map(|()| server.connect());
-    std::thread::scope(|scope| {
-        for (wire, bytes) in wires.iter_mut().zip([&long_body, &unread_replies].repeat(6)) {
-            scope.spawn(move || send_what_is_taken(wire, bytes));
-        }
-    });
+    let mut wires: Vec<Wire> = Vec::new();
+    for bytes in [&long_body, &unread_replies].repeat(6) {
+        let mut wire = server.connect();
+        // Until the server closes the connection or stops reading.
+        wire.stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
+        let _ = wire.stream.write_all(bytes);
+        wires.push(wire);
+    }
     let grown = resident_bytes(server.pid()).saturating_sub(before) / 12;
     assert!(grown < 100 * 1024, "{grown} bytes for each connection, its thread's stack included");
     assert_like(wires[0].line(), "HTTP/1.1 401…");
