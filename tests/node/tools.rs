@@ -230,5 +230,6 @@ fn a_trace_follows_one_write_through_two_nodes() {
     assert_like(trace_of(merged), client);
     let acknowledged = format!("localhost:{} acknowledged 33 bytes", peer.port);
     assert_like(trace_of(&acknowledged), format!("… link-… TRACE …{acknowledged}…"));
-    assert_like(&log, format!("…{merged}…{acknowledged}…"));
+    // The link may be done before the client's thread has logged the merge.
+    assert_like(&log, format!("…received 15 bytes…{acknowledged}…"));
 }
