@@ -95,6 +95,8 @@ fn ways(backup: &[u8], place: usize) -> Vec<(&'static str, Vec<u8>)> {
     };
     // A cut in front of a request cannot be told from an export of 0.3.
     let beginning = (place % backup.len()..).find(|at| backup.get(*at) != Some(&b'*')).unwrap_or(0);
+    // More than the last line end is left: an empty line is a valid script.
+    let beginning = beginning.clamp(1, backup.len() - 3);
     vec![
         ("as it is", backup.to_vec()),
         ("with messages before it", [b"    Finished `release` in 1 s\n\n", backup].concat()),
@@ -102,7 +104,7 @@ fn ways(backup: &[u8], place: usize) -> Vec<(&'static str, Vec<u8>)> {
         ("through a terminal", replaced("\n", "\r\n")),
         ("saved with Unix line ends", replaced("\r\n", "\n")),
         ("cut", backup[..1 + place % (backup.len() - 1)].to_vec()),
-        ("without its beginning", backup[beginning.clamp(1, backup.len())..].to_vec()),
+        ("without its beginning", backup[beginning..].to_vec()),
     ]
 }
 
