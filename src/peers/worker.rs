@@ -61,7 +61,7 @@ fn run<C: Conversation>(
                 let left = Duration::from_millis(until_ms.saturating_sub(now_ms()));
                 let left = if open.is_some() { left.min(LOOK_INTERVAL) } else { left };
                 let may_sleep = open.is_none() || dialer.conversation.may_sleep();
-                if may_sleep && peer.woken.recv_timeout(left).is_ok() {
+                if may_sleep && peer.waker.woken.recv_timeout(left).is_ok() {
                     dialer.woken(now_ms());
                 }
                 // Before anything is sent, this finds out whether the peer has hung up. After a

@@ -19,9 +19,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use crossbeam_channel::Sender;
-
-use crate::locks::lock;
+use crate::locks::{Waker, lock};
 use crate::store::version::COUNTER_BITS;
 
 /// The most bytes of keys in the list.
@@ -63,7 +61,7 @@ struct Kept {
     /// How many writes there were, with those that the list does not keep any more.
     count: u64,
     /// Wakes the links that have sent everything.
-    sleeping: Vec<Sender<()>>,
+    sleeping: Vec<Arc<Waker>>,
 }
 
 impl ChangeList {
@@ -87,9 +85,7 @@ impl ChangeList {
         }
         let sleeping = std::mem::take(&mut kept.sleeping);
         drop(kept);
-        for link in sleeping {
-            let _ = link.try_send(());
-        }
+        sleeping.iter().for_each(|link| link.wake());
         time
     }
 
@@ -134,12 +130,12 @@ impl ChangeList {
         }
     }
 
-    /// Whether there is nothing after the first `place`. Then the next write rings `bell`.
-    pub fn sleep(&self, place: u64, bell: &Sender<()>) -> bool {
+    /// Whether there is nothing after the first `place`. Then the next write wakes the link.
+    pub fn sleep(&self, place: u64, waker: &Arc<Waker>) -> bool {
         let mut kept = lock(&self.kept);
         let is_last = place >= kept.count;
-        if is_last && !kept.sleeping.iter().any(|known| known.same_channel(bell)) {
-            kept.sleeping.push(bell.clone());
+        if is_last && !kept.sleeping.iter().any(|known| Arc::ptr_eq(known, waker)) {
+            kept.sleeping.push(Arc::clone(waker));
         }
         is_last
     }

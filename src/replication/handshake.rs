@@ -205,12 +205,12 @@ mod tests {
         for id in [3, 4] {
             greet(manager.clone(), &from(id, id as u16), None, &mut None).expect("a member");
         }
-        assert!(manager.linked().iter().all(|peer| peer.woken.try_recv().is_ok()));
+        assert!(manager.linked().iter().all(|peer| peer.waker.woken.try_recv().is_ok()));
         // Node 3 looks for another one here, and is where node 4 was. If this node looked for 4
         // there at once, 3 would do the same.
         let strange = Introduction { call: Call::For(9), ..from(3, 4) };
         greet(manager.clone(), &strange, None, &mut None).expect("an answer");
-        let woken = manager.linked().into_iter().filter(|peer| peer.woken.try_recv().is_ok());
+        let woken = manager.linked().into_iter().filter(|peer| peer.waker.woken.try_recv().is_ok());
         assert_eq!(woken.map(|peer| peer.number).collect::<Vec<_>>(), [1]);
     }
 

@@ -107,7 +107,7 @@ impl Replica {
         let Some(progress) = self.leading.peers.get(&peer).filter(|it| !it.is_in_flight) else {
             return false;
         };
-        progress.needs == Needs::Entries && progress.next_index <= self.log.last().index
+        progress.needs == Needs::Entries && progress.next_index <= self.last_begun()
             || progress.was_state
             || progress.sent_round < self.leading.round
             || self.owes_news(progress)

@@ -7,8 +7,8 @@
 //! client sees the values in between.
 //!
 //! The last entry is *being built* at first: the writes of all connections are added to it, in the
-//! order in which they are evaluated. It is sealed when its round begins (see `waiters`), when an
-//! APPEND is sent anyway, or when the next request does not fit.
+//! order in which they are evaluated. It is sealed as soon as the disk or a link is free for it, or
+//! when the next request does not fit. So the writes that arrive while all are busy go together.
 
 use std::sync::Arc;
 
@@ -60,10 +60,6 @@ impl Replica {
             }
             answer_bytes += answer.cost();
             reply.answers.push(answer);
-        }
-        // The clients of this node begin the round of their entry: see `waiters`.
-        if from != self.id && reply.entries.is_some() {
-            self.seal();
         }
         if wants_read && let Some(round) = self.read_round() {
             reply.read = Some((round.number, self.commit_index));
@@ -197,11 +193,6 @@ impl Replica {
     /// The index of the last entry, including the one that is being built.
     pub fn last_begun(&self) -> u64 {
         self.log.last().index + u64::from(self.building.is_some())
-    }
-
-    /// The index and term of the entry that is being built.
-    pub(crate) fn building(&self) -> Option<EntryId> {
-        self.building.as_ref().map(|_| self.next_entry())
     }
 
     /// Seals the entry that is being built: appends it to the log.

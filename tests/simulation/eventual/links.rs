@@ -181,7 +181,7 @@ impl Cluster {
 
     /// What the thread `link-N` does between two sleeps.
     pub fn drive(&mut self, index: usize, number: u64) {
-        if self.nodes[index].links[&number].dialer.peer.woken.try_recv().is_ok() {
+        if self.nodes[index].links[&number].dialer.peer.waker.woken.try_recv().is_ok() {
             self.with_link(index, number, |_, link, now_ms| link.dialer.woken(now_ms));
         }
         let mut has_ended = false;
