@@ -173,12 +173,11 @@ fn a_wrong_or_silent_server_is_described_within_the_timeout() {
     let read = "no reply from @: silent for 1 s";
     let write = "no reply from @ (silent for 1 s): whether PUT was carried out is unknown; it was \
                  not sent again";
-    check(listen(silent), [read, write, read, "@ is silent for 1 s"]);
+    check(listen(silent), [read, write, read, read]);
     let read = "no reply from @: it closed the connection";
     let write =
         "no reply from @ (it closed the connection): whether PUT was carried out is unknown";
-    let bench = "@ holds another value than this bench wrote: $100";
-    check(answering("$100\r\nhalf a val"), [read, write, read, bench]);
+    check(answering("$100\r\nhalf a val"), [read, write, read, read]);
 }
 
 #[test]

@@ -320,7 +320,7 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     for server in &servers {
         let address = format!("localhost:{}", server.port);
-        for place in ["nodes", "events", "figures", "at", "operations"] {
+        for place in ["nodes", "events", "metrics", "at", "operations"] {
             browser.wait_until(&format!("at('{place}').textContent.includes('{address}')"));
         }
     }

@@ -47,7 +47,7 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
     assert!((0.2..0.4).contains(&share), "{share} of the requests were reads");
     server.connect().check("AUTH secret; DBSIZE; STRLEN key:000000000499 -> +OK; :500; :64");
     // A failure is an error and no figure.
-    run(bench.env("KVSTORE_PASSWORD", "wrong"), "").expect(1, "", "…WRONGPASS…");
+    run(bench.env("KVSTORE_PASSWORD", "wrong"), "").expect(1, "", "…did not take the password…");
 }
 
 #[test]
@@ -222,12 +222,12 @@ fn a_trace_follows_one_write_through_two_nodes() {
         let wanted = log.lines().find(|line| line.contains(words)).and_then(thread);
         log.lines().filter(|line| thread(line) == wanted).collect::<Vec<_>>().join("\n") + "\n"
     };
-    let merged = "key \"name\", 5 bytes: merged with version ";
+    let stamped = "key \"name\" gets the version ";
     let client = format!(
-        "… client-… TRACE …received 15 bytes\n…the key goes to links: 1\n…{merged}\
+        "… client-… TRACE …received 15 bytes\n…the key goes to links: 1\n…{stamped}\
          …committed up to position 33: on the disk\n…replied with 3 bytes\n…"
     );
-    assert_like(trace_of(merged), client);
+    assert_like(trace_of(stamped), client);
     let acknowledged = format!("localhost:{} acknowledged 33 bytes", peer.port);
     assert_like(trace_of(&acknowledged), format!("… link-… TRACE …{acknowledged}…"));
     // The link may be done before the client's thread has logged the merge.
