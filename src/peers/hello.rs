@@ -282,8 +282,7 @@ mod tests {
                      $16\r\n0123456789abcdef\r\n$4\r\ndisk\r\n\
                      $15\r\n119276480307200\r\n$14\r\nlocalhost:8081\r\n$8\r\neventual\r\n$1\r\n\
                      -\r\n$6\r\nanyone\r\n";
-        let mut sent = Vec::new();
-        PeerRequest::Hello(example()).encode(&mut sent);
+        let sent = PeerRequest::Hello(example()).encode();
         let expected = format!("*12\r\n$4\r\nPEER\r\n$5\r\nHELLO\r\n{words}");
         assert_eq!(String::from_utf8(sent).expect("text"), expected);
         let answer = format!(

@@ -44,8 +44,7 @@ fn join(node: &Node) {
         cluster_id: Some(SEEKS_DATA),
         ..Introduction::default()
     };
-    let (mut bytes, mut parser) = (Vec::new(), Parser::default());
-    PeerRequest::Hello(from).encode(&mut bytes);
+    let (bytes, mut parser) = (PeerRequest::Hello(from).encode(), Parser::default());
     parser.parse(&bytes, &Limits::default()).expect("well-formed");
     let answer = node.answer_peer(
         parser.words(&bytes),
@@ -79,8 +78,7 @@ fn a_node_whose_disk_was_full_still_waits_for_the_data_of_others() {
         let socket = Arc::new(TcpStream::connect(address).expect("it listens"));
         let mut peer_session = PeerSession::default();
         let mut ask = |request: PeerRequest| {
-            let (mut bytes, mut parser) = (Vec::new(), Parser::default());
-            request.encode(&mut bytes);
+            let (bytes, mut parser) = (request.encode(), Parser::default());
             parser.parse(&bytes, &Limits::default()).expect("well-formed");
             let words = parser.words(&bytes);
             node.answer_peer(words, &mut peer_session, Some(&socket), &mut Batch::default())
