@@ -9,7 +9,6 @@
 pub const PATTERN_BYTES_MAX: usize = 1024;
 
 /// A pattern, and a count of the work to match it.
-#[derive(Debug)]
 pub struct Matcher<'p> {
     pattern: &'p [u8],
     /// Bytes of the pattern that were compared with bytes of a text so far.

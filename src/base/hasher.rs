@@ -37,7 +37,6 @@ impl Default for Secrets {
 
 /// Hashes one key. A `HashMap` also passes the key's length, which is ignored: wyhash includes it
 /// anyway.
-#[derive(Debug)]
 pub struct KeyHasher {
     secrets: [u64; 4],
     hash: u64,

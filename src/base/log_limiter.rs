@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use crate::locks::lock;
 
 /// Decides whether a line may be logged, and counts the lines that may not.
-#[derive(Debug)]
 pub struct LogLimiter {
     /// So many lines may follow each other closely.
     burst: u32,

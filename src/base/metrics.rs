@@ -13,7 +13,7 @@ use crate::locks::lock;
 
 /// Counts since the start of the process, or since [`Metrics::reset`]. In between all but
 /// [`Metrics::connections_open`] only grow.
-#[derive(Debug, Default)]
+#[derive(Default)]
 #[allow(missing_docs)] // The names say it.
 pub struct Metrics {
     pub connections_open: AtomicU64,
@@ -37,7 +37,7 @@ pub struct Metrics {
 }
 
 /// The samples of the last minutes, and the counters as they were at the newest one.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct History {
     samples: VecDeque<Sample>,
     uptime: Duration,
@@ -97,7 +97,6 @@ impl Metrics {
 /// - `a_bucket_contains_its_values`: every value is above the bound of the bucket before its own,
 ///   and not above that of its own.
 /// - Observing never fails and never allocates: values beyond the last bucket are counted in it.
-#[derive(Debug)]
 pub struct Histogram {
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,

@@ -7,7 +7,6 @@ use super::Response;
 use crate::error::{Error, Result};
 
 /// Why an exchange had no reply.
-#[derive(Debug)]
 pub(super) struct Failure {
     pub(super) cause: Cause,
     /// The cause, as a message.

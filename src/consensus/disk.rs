@@ -87,7 +87,6 @@ fn plain(kind: u8, numbers: &[u64], text: &str) -> Vec<u8> {
 }
 
 /// Rebuilds the store and the state of the replica from the records of a data directory.
-#[derive(Debug)]
 pub struct Recovery<'s> {
     store: &'s KeyValueStore,
     found: Mutex<FoundState>,

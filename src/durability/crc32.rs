@@ -41,7 +41,6 @@ const fn after_zero_bit(register: u32) -> u32 {
 
 /// The checksums of any parts of some bytes. Each takes about a microsecond, however long the part
 /// is.
-#[derive(Debug)]
 pub struct PartSums<'b> {
     bytes: &'b [u8],
     /// For each block, the checksum of all bytes before it.

@@ -17,7 +17,6 @@ use crate::locks::lock;
 use crate::store::expiry_update::decode_log;
 
 /// Why nothing can be written.
-#[derive(Debug)]
 pub struct DiskFailure {
     reason: String,
     /// Whether the disk is full. Then deletes are accepted, because they make the next snapshot

@@ -26,7 +26,6 @@ use crate::numbers::{u32_at, u64_at};
 use crate::starting;
 
 /// The records of successive frames of one segment.
-#[derive(Debug)]
 pub struct RecordBatch {
     /// The segment.
     pub name: SegmentName,

@@ -66,7 +66,6 @@ pub const LARGE_BYTES: usize = 1024 * 1024;
 const RESTRICTED_MAX: u64 = 8;
 
 /// What limits the clients of one node.
-#[derive(Debug)]
 pub struct ClientLimits {
     /// Connections that have not given the password. Each takes one place.
     pub unauthenticated: Arc<Quota>,

@@ -33,7 +33,6 @@ const ADDRESSES_MAX: usize = 4_096;
 const PASSWORDS_MAX: usize = 256;
 
 /// The addresses that gave wrong passwords lately.
-#[derive(Debug)]
 pub struct PasswordRate {
     /// Until when the tries of each address have taken its time.
     taken_until: Mutex<HashMap<IpAddr, Instant>>,

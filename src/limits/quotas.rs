@@ -21,7 +21,6 @@ use crate::metrics;
 ///
 /// Invariants: `the_oldest_unauthenticated_client_makes_room` and `who_holds_most_is_closed`: after
 /// each call the sum is at most `max`.
-#[derive(Debug)]
 pub struct Quota {
     max: u64,
     /// Logged when a connection is closed.
@@ -34,14 +33,12 @@ pub struct Quota {
     pub closed: AtomicU64,
 }
 
-#[derive(Debug)]
 struct ShareHolder {
     share: u64,
     socket: Arc<TcpStream>,
 }
 
 /// The share of one connection. Dropping it removes the share.
-#[derive(Debug)]
 pub struct Share {
     number: u64,
     quota: Arc<Quota>,

@@ -9,10 +9,9 @@ use crate::command::operation::Answer;
 use crate::locks::lock;
 
 /// The open connections, by their number.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Clients(Mutex<BTreeMap<u64, OpenClient>>);
 
-#[derive(Debug)]
 struct OpenClient {
     address: SocketAddr,
     since: Instant,

@@ -21,7 +21,7 @@ use crate::peers::version_list::{Listed, Lists};
 use crate::store::digest::SHARDS;
 
 /// Another node, on a connection that it has opened.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct PeerSession {
     /// Once it has introduced itself.
     pub(crate) greeted: Option<Greeted>,

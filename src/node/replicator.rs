@@ -7,7 +7,6 @@
 //!
 //! The methods get a [`Context`], in which they note what the replies of the batch depend on.
 
-use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +48,6 @@ pub type Look<'l> = dyn FnMut(Option<Current>) + 'l;
 pub type LookAll<'l> = dyn FnMut(usize, Option<Current>) -> Result<()> + 'l;
 
 /// What a session uses while it executes a request.
-#[derive(Debug)]
 pub struct Context<'a> {
     /// The node, which owns the store, the clock and the log.
     pub node: &'a Node,
@@ -58,7 +56,7 @@ pub struct Context<'a> {
 }
 
 /// What one connection does with the data.
-pub trait DataSession: Debug + Send {
+pub trait DataSession: Send {
     /// Reads a key.
     fn read(&mut self, context: &mut Context, key: &[u8], look: &mut Look) -> Result<()>;
 
@@ -89,7 +87,7 @@ pub trait DataSession: Debug + Send {
 }
 
 /// How a node keeps its data together with other nodes.
-pub trait Replicator: Debug + Send + Sync {
+pub trait Replicator: Send + Sync {
     /// A session for a new connection.
     fn session(&self) -> Box<dyn DataSession>;
 

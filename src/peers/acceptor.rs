@@ -1,6 +1,5 @@
 //! What a node does when it calls others, and when they call.
 
-use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 
 use super::conversation::Target;
@@ -17,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::locks::lock;
 
 /// Handles the events of connections from peers.
-pub trait Acceptor: Debug + Send + Sync {
+pub trait Acceptor: Send + Sync {
     /// The connections from peers.
     fn inbound(&self) -> &Inbound;
 

@@ -47,7 +47,6 @@ const PAUSE_LONGEST_MS: u64 = 800;
 const PAUSE_IDLE_MS: u64 = 5_000;
 
 /// Calls one peer, introduces this node, and drives the conversation with the peer.
-#[derive(Debug)]
 pub struct Dialer<C> {
     /// The conversation with the peer.
     pub conversation: C,
@@ -326,7 +325,6 @@ mod tests {
     }
 
     /// A node with one peer, where the test says.
-    #[derive(Debug)]
     struct Node {
         target: Mutex<Target>,
         /// What happens just after a node was judged.

@@ -16,7 +16,7 @@ use crate::metrics;
 const REMEMBERED_MAX: usize = 64;
 
 /// The nodes that were refused, and why.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct RefusedPeers {
     /// The reason of the last logged refusal, by address.
     reasons: Mutex<BTreeMap<String, String>>,

@@ -5,7 +5,6 @@ use crate::command::operation::Answer;
 use crate::error::{Error, Refusal};
 
 /// Writes replies into a buffer.
-#[derive(Debug)]
 pub struct Reply<'a> {
     /// The buffer.
     pub out: &'a mut Vec<u8>,

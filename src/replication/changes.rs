@@ -48,13 +48,12 @@ impl ChangedKey {
 /// Invariants:
 /// - A write that is stamped later is also later in the list.
 /// - Who has read a place, and then looks at the shard of an earlier write, finds that write there.
-#[derive(Debug)]
 pub struct ChangeList {
     kept: Mutex<Kept>,
     keys_max: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Kept {
     changes: VecDeque<ChangedKey>,
     bytes: usize,

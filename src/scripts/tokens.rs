@@ -4,7 +4,6 @@ use super::values::Value;
 use crate::error::{Error, Result};
 
 /// A token of a script.
-#[derive(Debug)]
 pub enum Token<'s> {
     /// A name, a keyword, an operator or a bracket.
     Word(&'s str),

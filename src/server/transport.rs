@@ -21,7 +21,6 @@ const WRITE_SLICE: Duration = Duration::from_millis(100);
 
 /// A socket, with a copy of the settings that the kernel has for it. The copy saves system calls
 /// that would change nothing.
-#[derive(Debug)]
 pub struct Transport {
     stream: Arc<TcpStream>,
     blocking: bool,

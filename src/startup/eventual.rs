@@ -26,7 +26,6 @@ use crate::store::expiry_update::decode_log;
 use crate::store::{KeyValueStore, Size};
 
 /// A node of an eventual cluster, and whether its log says what it refuses since it has a member.
-#[derive(Debug)]
 pub(super) struct Eventual(pub(super) Arc<ReplicationManager>, pub(super) Once);
 
 impl Replicator for Eventual {

@@ -25,11 +25,9 @@ use crate::store::version::Version;
 use crate::store::{KeyValueStore, Size};
 
 /// A node of a cluster with a leader.
-#[derive(Debug)]
 pub(super) struct Raft(pub(super) Arc<Consensus>);
 
 /// The session of a connection.
-#[derive(Debug)]
 struct RaftSession {
     consensus: Arc<Consensus>,
     /// The pending proposals and reads of the batch.

@@ -11,7 +11,6 @@ use super::record::{Entry, Record};
 use super::shard::Shard;
 
 /// The locked shards of several keys.
-#[derive(Debug)]
 pub struct Together<'s>(Vec<(usize, MutexGuard<'s, Shard>)>);
 
 impl KeyValueStore {

@@ -15,7 +15,7 @@ fn compacted() -> (Vec<(&'static str, &'static [u8])>, String, Map) {
 }
 
 fn refusal(disk: &ModelDisk) -> String {
-    let error = open(disk, &configuration(FsyncPolicy::Always)).expect_err("refused");
+    let error = open(disk, &configuration(FsyncPolicy::Always)).err().expect("refused");
     assert_eq!(disk.operations(), 0, "nothing touched");
     error.to_string()
 }
@@ -145,7 +145,7 @@ fn in_a_cluster_nothing_is_salvaged() {
     for salvage in [false, true] {
         let disk = ModelDisk::with(&files);
         let options = Configuration { salvage, ..configuration(FsyncPolicy::Always) };
-        let error = open(&disk, &options).expect_err("refused");
+        let error = open(&disk, &options).err().expect("refused");
         assert_eq!(disk.operations(), 0, "nothing touched");
         let said = error.to_string();
         assert!(said.contains(&format!("PEER FORGET {:016x}", node.node_id)), "{said}");
@@ -159,7 +159,7 @@ fn in_a_cluster_nothing_is_salvaged() {
     let disk = ModelDisk::with(&rest);
     let mut options = salvaging();
     options.replication.seeds = vec!["localhost:1".into()];
-    open(&disk, &options).expect_err("refused");
+    open(&disk, &options).err().expect("refused");
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn a_start_on_a_full_disk_is_read_only_and_heals() {
 fn a_new_directory_on_a_full_disk_is_refused() {
     let disk = ModelDisk::default();
     disk.set_faults(Faults { space: Some(10), ..Faults::default() });
-    open(&disk, &configuration(FsyncPolicy::Always)).expect_err("nothing to read");
+    open(&disk, &configuration(FsyncPolicy::Always)).err().expect("nothing to read");
 }
 
 #[test]
