@@ -59,16 +59,11 @@ impl<L: Log> Log for Keeper<L> {
 
     fn log(&self, record: &Record) {
         if is_event(record.metadata()) {
-            let text = record.args().to_string();
+            let (module, text) = (record.target().into(), record.args().to_string());
+            let (at, level) = (SystemTime::now(), record.level());
             let mut events = lock(&EVENTS);
             let number = events.back().map_or(1, |last| last.number + 1);
-            events.push_back(Event {
-                number,
-                at: SystemTime::now(),
-                level: record.level(),
-                module: record.target().into(),
-                text,
-            });
+            events.push_back(Event { number, at, level, module, text });
             if events.len() > EVENTS_MAX {
                 events.pop_front();
             }

@@ -166,8 +166,8 @@ pub struct BenchOptions {
 impl ServerOptions {
     /// Checks the options against each other and this machine.
     pub fn into_configuration(self) -> Result<Configuration> {
+        let conflict = conflict_of_storage(&self);
         let ServerOptions { mut configuration, fsync, password_file, nodes, only, .. } = self;
-        let force_new_cluster = self.force_new_cluster;
         become_one_of(&mut configuration, nodes.zip(only));
         configuration.passwords = Passwords::read(password_file.as_deref())?;
         password_file.as_deref().into_iter().for_each(warn_if_readable);
@@ -195,7 +195,6 @@ impl ServerOptions {
                  file, save that with Unix line ends"
             )));
         }
-        let conflict = conflict_of_storage(&configuration, fsync, force_new_cluster);
         if let Some(reason) = conflict {
             return Err(Error::Usage(reason.into()));
         }
@@ -243,11 +242,8 @@ fn check_addresses(configuration: &Configuration) -> Result<()> {
 }
 
 /// Why the options about stored data cannot be used together, if they cannot.
-fn conflict_of_storage(
-    configuration: &Configuration,
-    fsync: Option<FsyncPolicy>,
-    force_new_cluster: bool,
-) -> Option<&'static str> {
+fn conflict_of_storage(options: &ServerOptions) -> Option<&'static str> {
+    let ServerOptions { configuration, fsync, force_new_cluster, .. } = options;
     let Configuration { salvage, restamp, .. } = *configuration;
     let (has_directory, is_raft) = (configuration.data_dir.is_some(), configuration.raft.is_on);
     if !has_directory && (fsync.is_some() || salvage || restamp) {

@@ -76,18 +76,9 @@ pub trait Acceptor: Send + Sync {
         let list = lock(self.member_list());
         let bans = if is_for_member { list.bans() } else { Vec::new() };
         let Identity { cluster, node_id, run_id, is_durable, address } = list.identity.clone();
-        let (call, address) = (Call::Nobody, address.map_err(Error::refused)?);
-        Ok(Introduction {
-            cluster,
-            node_id,
-            run_id,
-            is_durable,
-            address,
-            call,
-            members,
-            bans,
-            ..state
-        })
+        let address = address.map_err(Error::refused)?;
+        let own = Introduction { cluster, node_id, run_id, is_durable, address, ..state };
+        Ok(Introduction { call: Call::Nobody, members, bans, ..own })
     }
 
     /// The address at which other nodes reach this one; empty if it has none.

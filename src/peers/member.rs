@@ -74,14 +74,8 @@ impl Member {
 
     /// The member as it is stored. `None` while its node id is unknown.
     pub fn stored(&self) -> Option<Member> {
-        let addresses = vec![self.addresses[0].clone()];
-        self.id.map(|_| Member {
-            addresses,
-            is_replaced: false,
-            has_answered: false,
-            clock: 0,
-            seeks_data: false,
-            ..self.clone()
-        })
+        let Member { id, is_durable, .. } = *self;
+        let (addresses, named) = (vec![self.addresses[0].clone()], self.named.clone());
+        id.map(|_| Member { addresses, id, is_durable, named, ..Member::default() })
     }
 }

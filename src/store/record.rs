@@ -278,12 +278,8 @@ impl Entry {
 
     /// The record, borrowed.
     pub fn record(&self) -> Record<'_> {
-        Record {
-            version: self.version(),
-            key: self.key(),
-            value: self.value(),
-            expiry_ms: self.expiry_ms(),
-        }
+        let (version, expiry_ms) = (self.version(), self.expiry_ms());
+        Record { version, key: self.key(), value: self.value(), expiry_ms }
     }
 
     fn has_expiry(&self) -> bool {

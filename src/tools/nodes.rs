@@ -74,7 +74,7 @@ pub fn run(options: &ServerOptions, count: u16) -> Result<bool> {
         } else {
             print(&format!("The data is in {shown}; remove it when you are done\n"))?;
         }
-        addition = format!("--data-dir {shown} ");
+        addition = format!("--data-dir '{shown}' ");
         arguments.extend(["--data-dir".into(), directory.into()]);
     }
     let (event, events) = unbounded();
