@@ -95,7 +95,7 @@ macro_rules! commands {
         $($name:ident $arity:literal $keys:ident $writes:ident $on_lines:ident;)*
     })*) => {
         $(#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)] // The manual has them.
+        #[allow(missing_docs, clippy::upper_case_acronyms)] // As the manual has them.
         pub enum $names { $($name),* })*
 
         /// All commands, the everyday ones first.

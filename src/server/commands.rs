@@ -35,7 +35,7 @@ impl Executor<'_> {
             (HELLO, ..) => self.hello(words.from(1))?,
             (AUTH, _, 2) => self.authenticate(None, word(1))?.into(),
             (AUTH, _, 3) => self.authenticate(Some(word(1)), word(2))?.into(),
-            (SELECT, ..) => session.select(node.selected(word(1))?, node).into(),
+            (SELECT, ..) => node.selected(word(1)).map(|it| session.select(it, node))?.into(),
             (READONLY | READWRITE, ..) => {
                 batch.marks.is_read_only = name == READONLY;
                 Answer::Done
@@ -50,7 +50,8 @@ impl Executor<'_> {
             (CLIENT, b"LIST", 2) => Answer::Text(node.clients.list(None)),
             (CLIENT, b"GETNAME", 2) => node.clients.name(session.id),
             (CLIENT, b"SETNAME", 3) => {
-                node.clients.rename(session.id, checked_name(word(2))?).into()
+                node.clients.rename(session.id, checked_name(word(2))?);
+                Answer::Done
             }
             (CLIENT, b"REPLY", 3) => return self.choose_replies(word(2)),
             (QUIT, ..) | (CLIENT, b"SETINFO", 4) | (FUNCTION, b"FLUSH", 2) => Answer::Done,
@@ -75,7 +76,10 @@ impl Executor<'_> {
             (COMMAND, ..) => about_commands::answer(second, words)?,
             (CONFIG, b"GET", 3..) => self.config_get(words.from(2)),
             (CONFIG, b"SET", len @ 4..) if len % 2 == 0 => self.config_set(words.from(2))?.into(),
-            (CONFIG, b"RESETSTAT", 2) => node.metrics.reset().into(),
+            (CONFIG, b"RESETSTAT", 2) => {
+                node.metrics.reset();
+                Answer::Done
+            }
             (ASKING, ..) => cluster::check_enabled(node)?.into(),
             (CLUSTER, ..) => self.cluster(second, words)?,
             (ROLE, ..) => self.role(),

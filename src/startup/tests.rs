@@ -210,7 +210,7 @@ fn the_manual_explains_every_metric_and_no_other() {
     let sections = nodes.iter().flat_map(|node| node.statistics(address, |_| true));
     let statistics = sections.flat_map(|(_, statistics)| statistics);
     let statistics = statistics.chain(PeerStatus::default().statistics());
-    let mut names: BTreeSet<String> = statistics.map(|it| it.metric.into()).collect();
+    let mut names: BTreeSet<String> = statistics.map(|it| it.metric).collect();
     names.remove("");
     names.insert("command_duration_seconds".into());
     let full = |name: &String| match name.starts_with("process_") {
