@@ -100,6 +100,14 @@ impl<'a> Record<'a> {
         (!current.has_expired(|| now_ms)).then_some(self.version)
     }
 
+    /// Changes the version of the well-formed record at the start of `bytes`. Returns the length of
+    /// the record in bytes.
+    pub fn restamp(bytes: &mut [u8], version: Version) -> usize {
+        bytes[0..8].copy_from_slice(&version.time.to_le_bytes());
+        bytes[8..16].copy_from_slice(&version.origin.to_le_bytes());
+        Record::decode(bytes).map_or(bytes.len(), |(_, len)| len)
+    }
+
     fn value_len_field(&self) -> u32 {
         let expiry_follows = if self.expiry_ms.is_some() { EXPIRY_FOLLOWS } else { 0 };
         expiry_follows | self.value.map_or(TOMBSTONE, |value| value.len() as u32)

@@ -62,6 +62,16 @@ impl Building {
         assert!(records.len() - before <= evaluated.bytes, "an entry is as long as was checked");
     }
 
+    /// Gives the records, which were added for another entry, the versions that they have in this
+    /// one.
+    pub(crate) fn number(&mut self, EntryId { index, term }: EntryId) {
+        let (mut start, mut number) = (0, 0);
+        while start < self.records.len() {
+            start += Record::restamp(&mut self.records[start..], version_of(index, number, term));
+            number += 1;
+        }
+    }
+
     /// The newest record of a key: see [`Places::find`].
     pub(crate) fn find(&self, key: &[u8]) -> Option<Option<Record<'_>>> {
         self.places.find(key, &self.records)
@@ -139,5 +149,18 @@ mod tests {
         building.places.starts.extend([(of_a, start_of_b), (of_c, start_of_b)]);
         assert_eq!(value(&building, b"a"), Some(b"1".to_vec()));
         assert_eq!(building.find(b"c"), None);
+    }
+
+    #[test]
+    fn what_is_numbered_later_equals_what_is_built_in_place() {
+        let puts = [(b"a", &b"1"[..]), (b"a", b"2"), (b"b", b"")];
+        let puts = puts.map(|(key, value)| Operation::put(key, value));
+        let (evaluated, _) = evaluate_all(&puts, false, 1, &mut |_, _| ()).expect("short");
+        let (mut ahead, mut in_place) = (Building::default(), Building::default());
+        let entry = EntryId { index: 7, term: 3 };
+        ahead.add(&evaluated, EntryId::default());
+        ahead.number(entry);
+        in_place.add(&evaluated, entry);
+        assert_eq!((ahead.records, ahead.count), (in_place.records, in_place.count));
     }
 }

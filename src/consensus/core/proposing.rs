@@ -16,6 +16,7 @@ use super::entry::{Entry, Payload, version_of};
 use super::log::EntryId;
 use super::membership_change::MemberChange;
 use super::messages::ForwardReply;
+use super::pending::Building;
 use super::proposal::{self, EXCHANGE_BYTES, Request};
 use super::replica::Replica;
 use crate::command::operation::together::{Evaluated, evaluate_all};
@@ -26,7 +27,7 @@ use crate::store::record::{self, Record};
 
 /// Maximum length of an entry that holds several requests, in bytes. A longer request gets an entry
 /// of its own.
-const BUILDING_BYTES: usize = 1024 * 1024;
+pub(crate) const BUILDING_BYTES: usize = 1024 * 1024;
 /// A leader accepts no new requests while the changes that are not applied yet take this many
 /// bytes.
 const PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -116,6 +117,17 @@ impl Replica {
         let entry = self.next_entry();
         self.building.get_or_insert_default().add(&evaluated, entry);
         (entry, answer)
+    }
+
+    /// Appends a long request whose records were built before the replica was locked, as an entry
+    /// of its own.
+    pub(crate) fn append_built(&mut self, mut building: Building) -> EntryId {
+        self.seal();
+        let entry = self.next_entry();
+        building.number(entry);
+        self.building = Some(building);
+        self.seal();
+        entry
     }
 
     /// Returns the changes of a request, and its answer: a list, or null if a watched key has
