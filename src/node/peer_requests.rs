@@ -41,7 +41,7 @@ impl Node {
         let (acceptor, marks) = (self.replicator.acceptor(), &mut batch.marks);
         let request = PeerRequest::parse(words).inspect_err(|error| {
             // A node of another release, whose address is the seventh word of its HELLO.
-            if words.get(1).eq_ignore_ascii_case(b"HELLO") {
+            if matches!(&*words.get(1).to_ascii_uppercase(), b"HELLO" | b"MEET") {
                 let address = words.iter().nth(2 + 6).unwrap_or(b"that says no address");
                 self.refuse_peer(&String::from_utf8_lossy(address), &error.to_string());
             }

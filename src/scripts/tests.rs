@@ -78,3 +78,11 @@ fn the_deepest_scripts_fit_on_the_stack() {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(check);
     thread.expect("started").join().expect("no other end");
 }
+
+#[test]
+fn results_that_are_handed_on_count() {
+    let script = "local function f(n) if n == 0 then return unpack({}, 1, 100000) end \
+                  return f(n - 1) end f(1000)";
+    let refused = run(script.as_bytes()).expect_err("it copies 100 million values");
+    assert!(refused.to_string().contains("the script takes too long"), "{refused}");
+}
