@@ -68,17 +68,12 @@ impl WriteAheadLog {
     }
 
     /// Makes the log read-only and returns the reason. An earlier reason stays.
-    pub(super) fn fail(
-        &self,
-        current: &mut CurrentSegment,
-        what: &str,
-        error: &io::Error,
-    ) -> Error {
+    pub(super) fn fail(&self, current: &mut CurrentSegment, what: &str, why: &io::Error) -> Error {
         let segment = match &current.segment {
             Err(earlier) => return earlier.error(),
             Ok(segment) => segment.name,
         };
-        let mut failure = DiskFailure::new(&format!("cannot {what} {segment}"), error, self.kind);
+        let mut failure = DiskFailure::new(&format!("cannot {what} {segment}"), why, self.kind);
         error!("{}; read-only until a snapshot into new files succeeds", failure.reason);
         failure.doubtful.extend(keys_of(&current.spare).map(Box::from));
         let error = failure.error();
@@ -123,8 +118,6 @@ impl WriteAheadLog {
 }
 
 fn keys_of(frames: &Frames) -> impl Iterator<Item = &[u8]> {
-    frames
-        .iter()
-        .flat_map(|frame| decode_log(frame.records()).flatten())
-        .map(|logged| logged.record.key)
+    let logged = frames.iter().flat_map(|frame| decode_log(frame.records()).flatten());
+    logged.map(|logged| logged.record.key)
 }

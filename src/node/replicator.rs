@@ -45,7 +45,7 @@ pub type Look<'l> = dyn FnMut(Option<Current>) + 'l;
 
 /// Gets what one of several keys holds, and its place among them. Place 0 begins a pass: what
 /// earlier passes passed is void.
-pub type LookAll<'l> = dyn FnMut(usize, Option<Current>) -> Result<()> + 'l;
+pub type LookAt<'l> = dyn FnMut(usize, Option<Current>) -> Result<()> + 'l;
 
 /// What a session uses while it executes a request.
 pub struct Context<'a> {
@@ -61,8 +61,7 @@ pub trait DataSession: Send {
     fn read(&mut self, context: &mut Context, key: &[u8], look: &mut Look) -> Result<()>;
 
     /// Reads keys as they are at one moment, if the store has moments; otherwise one by one.
-    fn read_all(&mut self, context: &mut Context, keys: &[&[u8]], look: &mut LookAll)
-    -> Result<()>;
+    fn read_all(&mut self, context: &mut Context, keys: &[&[u8]], look: &mut LookAt) -> Result<()>;
 
     /// Changes a key, or with [`Operation::FLUSH`] all of them.
     fn change(&mut self, context: &mut Context, operation: &Operation) -> Result<Answer>;

@@ -127,8 +127,8 @@ pub fn reason(verdict: Verdict, own: &Introduction, other: &Introduction) -> Err
         Verdict::CopiedHere => Error::refused_as(
             Code::ClusterDown,
             format!(
-                "{address} asks the last process with the id of this one whether it has ended, \
-                 which takes some seconds. If it runs, {}",
+                "{address} first makes sure that the last process with this id has ended, as it \
+                 does after a quick restart. Only if this goes on for more than seconds, {}",
                 copied(own)
             ),
         ),

@@ -194,7 +194,7 @@ impl<'s> Evaluator<'s> {
             Assign(targets) => self.assign(targets, values)?,
             Break => self.leave_up_to(|syntax| matches!(syntax, While | For(_))),
             Return => {
-self.spend(values.len())?;
+                self.spend(values.len())?;
                 self.leave_up_to(|syntax| matches!(syntax, Call(_)));
                 self.stack.extend(values);
             }

@@ -30,7 +30,7 @@ pub(super) struct Eventual(pub(super) Arc<ReplicationManager>, pub(super) Once);
 
 impl Replicator for Eventual {
     fn session(&self) -> Box<dyn DataSession> {
-        Box::new(LocalSession::new(Arc::clone(&self.0)))
+        Box::new(LocalSession { replication: Arc::clone(&self.0), place: None })
     }
 
     fn start(&self, node: &Node, listening: SocketAddr) -> Result<()> {
@@ -162,9 +162,8 @@ fn deletes_among(records: &[u8]) -> Vec<u8> {
 
 /// The reason, if more than half of the peers refuse this node, or are refused by it.
 fn is_refused(peers: &[PeerStatus]) -> Option<String> {
-    let refused = peers
-        .iter()
-        .filter(|peer| peer.state.strip_prefix("refused: ").is_some_and(|why| why != FULL_DISK));
+    let is_meant = |state: &str| state.strip_prefix("refused: ").is_some_and(|it| it != FULL_DISK);
+    let refused = peers.iter().filter(|peer| is_meant(&peer.state));
     let first = refused.clone().next()?;
     let (count, all) = (refused.count(), peers.len());
     (2 * count > all)

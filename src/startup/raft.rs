@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::metrics::read;
 use crate::node::commit_point::Marks;
 use crate::node::replicator::{
-    Answers, ChangeRequest, Context, DataSession, Leadership, Look, LookAll, Replicator, Status,
+    Answers, ChangeRequest, Context, DataSession, Leadership, Look, LookAt, Replicator, Status,
 };
 use crate::node::statistics::{Statistic, both, counter, info, metric};
 use crate::node::{Node, PeerStatus, wall_clock_ms};
@@ -90,12 +90,7 @@ impl DataSession for RaftSession {
     /// During a pass, no entry is applied. So a transaction is seen as a whole or not at all. There
     /// is a second pass if values had expired, because the leader could not delete them during the
     /// first.
-    fn read_all(
-        &mut self,
-        context: &mut Context,
-        keys: &[&[u8]],
-        look: &mut LookAll,
-    ) -> Result<()> {
+    fn read_all(&mut self, context: &mut Context, keys: &[&[u8]], look: &mut LookAt) -> Result<()> {
         let consensus = Arc::clone(&self.consensus);
         let (mut is_again, mut expired, mut hits) = (false, Vec::new(), 0);
         loop {

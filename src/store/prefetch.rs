@@ -81,13 +81,8 @@ impl KeyValueStore {
     }
 
     /// Decodes records of the log or of a peer, and prefetches their keys.
-    pub fn decode_for_merge<'r>(
-        &self,
-        records: &'r [u8],
-    ) -> impl Iterator<Item = Result<Logged<'r>>> {
-        self.prefetching(decode_log(records), |record| {
-            record.map_or(&[], |logged| logged.record.key)
-        })
+    pub fn decode_for_merge<'r>(&self, log: &'r [u8]) -> impl Iterator<Item = Result<Logged<'r>>> {
+        self.prefetching(decode_log(log), |logged| logged.map_or(&[], |it| it.record.key))
     }
 }
 

@@ -65,16 +65,17 @@ pub fn run(options: &ServerOptions, count: u16) -> Result<bool> {
         )));
     }
     let mut arguments: Vec<OsString> = env::args_os().skip(1).collect();
-    let (mut remover, mut addition) = (None, String::new());
+    let (mut remover, mut addition) = (None, Some(String::new()));
     if options.configuration.raft.is_on && options.configuration.data_dir.is_none() {
         let directory = env::temp_dir().join(format!("kvstore-{:08x}", random_id() as u32));
         let shown = directory.display();
         if options.demo {
-            remover = Some(remove_at_the_end(&directory)?);
+            // A node in another terminal would outlive its directory.
+            (remover, addition) = (Some(remove_at_the_end(&directory)?), None);
         } else {
             print(&format!("The data is in {shown}; remove it when you are done\n"))?;
+            addition = Some(format!("--data-dir '{shown}' "));
         }
-        addition = format!("--data-dir '{shown}' ");
         arguments.extend(["--data-dir".into(), directory.into()]);
     }
     let (event, events) = unbounded();
@@ -118,11 +119,10 @@ pub fn run(options: &ServerOptions, count: u16) -> Result<bool> {
     Ok(true)
 }
 
-fn note_end(ended: &mut Vec<u16>, port: u16, reason: &str, addition: &str) {
-    complain(&format!(
-        "{port} | ended ({reason}). Enter starts it again; in another terminal, the same command \
-         with {addition}--only {port} does"
-    ));
+fn note_end(ended: &mut Vec<u16>, port: u16, reason: &str, addition: &Option<String>) {
+    let other = |it| format!(", and so does the same command with {it}--only {port}");
+    let other = addition.as_ref().map_or(String::new(), other);
+    complain(&format!("{port} | ended ({reason}). Enter starts it again{other}"));
     ended.push(port);
 }
 

@@ -71,7 +71,7 @@ pub fn evaluate_all<'a>(
     let (mut answer_bytes, mut left_out) = (0, 0);
     for operation in operations {
         let answer = match left_out {
-            0 => evaluated.carry_out(operation, now_ms, look_up),
+            0 => evaluated.carry_out(*operation, now_ms, look_up),
             _ => Answer::Null,
         };
         left_out = match (operation.action, &answer) {
@@ -100,12 +100,7 @@ pub fn put_new<'a>(
 }
 
 impl<'a> Evaluated<'a> {
-    fn carry_out(
-        &mut self,
-        operation: &Operation<'a>,
-        now_ms: u64,
-        look_up: &mut LookUp,
-    ) -> Answer {
+    fn carry_out(&mut self, operation: Operation<'a>, now_ms: u64, look_up: &mut LookUp) -> Answer {
         self.bytes += RECORD_OVERHEAD_BYTES + operation.key.len();
         if operation.key.is_empty() {
             (self.flushes, self.changes) = (true, Changes::default());

@@ -114,11 +114,8 @@ impl Replica {
     /// Returns an error if too few of the future voters answer: then neither this change nor the
     /// next one could be committed. A learner becomes a voter only while all voters answer.
     fn check_answering(&self, change: &MemberChange, next: &Members) -> Result<(), String> {
-        let silent: Vec<String> = next
-            .voters()
-            .filter(|id| !self.has_answered(*id))
-            .filter_map(|id| Some(format!("{} ({id:016x})", next.nodes.get(&id)?.address)))
-            .collect();
+        let silent = next.voters().filter(|id| !self.has_answered(*id));
+        let silent = Vec::from_iter(silent.map(|id| format!("{} ({id:016x})", next.name_of(id))));
         let count = next.voters().count();
         let needed = match change {
             MemberChange::Promote(_) => count,
