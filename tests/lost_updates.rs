@@ -3,14 +3,10 @@
 
 mod common;
 
-use common::cluster::{Node, get, in_memory};
-use common::measure::one_of_three;
-use common::{SOON, poll};
+use common::*;
 use redis::cluster::ClusterClient;
 use redis::{Commands, ConnectionLike};
 use std::hash::{BuildHasher, RandomState};
-use std::thread;
-use std::time::Duration;
 
 /// The experiment of the page on balancing: 50 clients read a counter, one of 100, and write it
 /// back with one more, each up to 100 times a second. A client that has several connections picks

@@ -2,13 +2,7 @@
 
 mod common;
 
-use std::net::TcpListener;
-use std::thread;
-use std::time::{Duration, Instant};
-
-use common::cluster::*;
-use common::measure::{alone, median, one_of_three};
-use common::{Server, Wire, resident_bytes};
+use common::*;
 use kvstore::store::record::HEADER_BYTES;
 
 /// Requests sent before their replies are read.
@@ -18,9 +12,7 @@ const TURN: Duration = Duration::from_millis(50);
 
 /// A node without a peer, one whose peer is down, and one whose peer accepts and never answers.
 fn nodes_with_useless_peers() -> [Node; 3] {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = listener.local_addr().unwrap().port();
-    thread::spawn(move || listener.incoming().flatten().collect::<Vec<_>>());
+    let silent = listen(silent);
     [Node::memory(), Node::memory().peer(free_port()), Node::memory().peer(silent)].map(Node::start)
 }
 
@@ -122,7 +114,7 @@ fn only_what_differs_travels_after_an_absence_with_a_million_keys() {
 
 /// Bytes that a process has written to a disk.
 fn written(server: &Server) -> u64 {
-    let io = std::fs::read_to_string(format!("/proc/{}/io", server.pid())).expect("Linux");
+    let io = fs::read_to_string(format!("/proc/{}/io", server.pid())).expect("Linux");
     io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).expect("a number")
 }
 
@@ -134,7 +126,7 @@ fn expiry_updates_neither_write_nor_send_the_value_again() {
     wait_for_reply(&second, "DBSIZE", 20);
     let now = || [written(&first), written(&second), number(&first, "sent_bytes")];
     let (before, mut wire) = (now(), first.connect());
-    let update = |key: usize| common::request(&format!("EXPIRE session:{key} 3600"));
+    let update = |key: usize| request(&format!("EXPIRE session:{key} 3600"));
     (0..1_000).for_each(|number| wire.ask(update(number % 20), ":1\r\n"));
     wait_until("the updates arrive", || reply(&second, "TTL session:19") != "-1");
     let bytes = Vec::from_iter(now().into_iter().zip(before).map(|(after, before)| after - before));

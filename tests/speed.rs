@@ -5,13 +5,7 @@
 
 mod common;
 
-use common::measure::{alone, median, one_of_three};
-use common::raft::RaftCluster;
-use common::{Server, have, require, resp, run, run_kvstore};
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use common::*;
 
 const KEYS: u32 = 100_000;
 const ROUNDS: usize = 3;

@@ -40,18 +40,13 @@ fn changed(mut wire: Wire, known: &str, change: impl FnOnce()) -> String {
     // No figure shows that it waits. A read that comes late has the same answer.
     thread::sleep(Duration::from_millis(100));
     change();
-    let response = http::read_response(&mut wire, "GET");
-    format!("{} {}", response.status, response.text().trim_end())
+    http::read_response(&mut wire, "GET").summary().trim_end().into()
 }
 
 /// The wait has ended without a change, and so has the connection.
 #[track_caller]
 fn assert_dismissed(wire: &mut Wire) {
-    let answer = String::from_utf8(wire.rest()).unwrap();
-    assert!(
-        answer.starts_with("HTTP/1.1 304 ") && answer.contains("Connection: close"),
-        "{answer}"
-    );
+    assert_like(String::from_utf8(wire.rest()).unwrap(), "HTTP/1.1 304 …Connection: close…");
 }
 
 /// Every way in which a key changes wakes those who wait for it.
@@ -137,10 +132,8 @@ fn no_change_is_missed() {
                 0 => ("PUT", change.to_string(), (200, change.to_string())),
                 _ => ("DELETE", String::new(), (404, "no such key\n".into())),
             };
-            assert_eq!(
-                http::ask(&mut writer, method, "/keys/k", &[], value.as_bytes()).status,
-                204
-            );
+            let written = http::ask(&mut writer, method, "/keys/k", &[], value.as_bytes());
+            assert_eq!(written.status, 204);
             for _ in 0..READERS {
                 assert_eq!(is_seen.recv().unwrap(), expected, "seed {seed}: change {change}");
             }
@@ -152,8 +145,7 @@ fn no_change_is_missed() {
 #[test]
 fn a_node_that_lags_has_nothing_new() {
     let [first, second] = in_memory(&[FAULTS]);
-    ok(&first, "PUT k older");
-    wait_for_value(&second, "k", Some("older"));
+    replicate(&first, "PUT k older", &second);
     first.cut(true);
     second.cut(true);
     let newer = tag(&put(&first, &[], "newer"));
@@ -184,8 +176,7 @@ fn the_value_of_a_backup_is_a_change_for_a_client_that_knows_a_later_one() {
 #[test]
 fn a_removed_node_ends_the_wait_with_the_reason() {
     let [first, removed] = in_memory(&[]);
-    ok(&first, "PUT k v");
-    wait_for_value(&removed, "k", Some("v"));
+    replicate(&first, "PUT k v", &removed);
     wait_until_ready(&removed);
     let forget = || ok(&first, &format!("PEER FORGET {}", removed.address()));
     let answer = changed(removed.connect(), &known(&removed), forget);

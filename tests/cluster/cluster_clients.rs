@@ -1,12 +1,7 @@
 //! Clients that know Redis Cluster balance by themselves: each writes to three nodes without a
 //! pause, while a fourth node joins and one is killed. `.ci/run` installs the libraries.
 
-use std::path::PathBuf;
-use std::process::{Child, Stdio};
-
 use super::*;
-use common::clients::{have_client, limited, node, python, script};
-use common::disk::with_little_disk;
 use redis::cluster::ClusterClient;
 use redis::{Commands, ProtocolVersion};
 
@@ -43,7 +38,7 @@ impl Writer {
         let mut command = limited(program);
         command.arg(script(file)).args([library, &port.to_string()]).args(how);
         // Node.js looks for its packages from here.
-        command.current_dir(common::clients_folder());
+        command.current_dir(clients_folder());
         Writer(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs"))
     }
 
@@ -68,8 +63,7 @@ fn drive(program: PathBuf, file: &str, library: &str) {
     let start = |port, how: &[&str]| Writer::start(program.clone(), file, library, port, how);
     // A disk that is full again and again leaves writes behind whose outcome the client cannot
     // know. The library must not write them a second time.
-    let folder = tempfile::tempdir().expect("a folder");
-    let full = with_little_disk(folder.path(), &[], SLOTS);
+    let full = Node::little_disk().with(SLOTS).start();
     let writer = start(full.port, &["3", "once"]);
     wait_for_commands(&[&full], 500);
     let [_, failures, calls] = writer.end();
@@ -110,11 +104,8 @@ programs! {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redis_py_leaves_a_node_whose_disk_is_full() {
-    if !have_client("python/bin/python") {
-        return;
-    }
-    let folder = tempfile::tempdir().expect("a folder");
-    let full = with_little_disk(folder.path(), &[], SLOTS);
+    require!(have_client("python/bin/python"));
+    let full = Node::little_disk().with(SLOTS).start();
     let others = [(); 2].map(|()| Node::memory().with(SLOTS).peer(full.port).start());
     others.iter().for_each(|other| wait_for(&full, other.port, "live"));
     let writer = Writer::start(python(), "cluster.py", "redis-py", others[0].port, &["3"]);
@@ -155,9 +146,7 @@ fn the_redis_crate_in_ci() {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn the_tools_of_redis() {
-    if !have("redis-cli", "redis-tools") {
-        return;
-    }
+    require!(have("redis-cli", "redis-tools"));
     let (nodes, cluster) = (in_memory::<3>(SLOTS), RaftCluster::start(3, SLOTS));
     for port in nodes.iter().chain(&cluster.nodes).map(|node| node.port.to_string()) {
         for version in ["-2", "-3"] {
@@ -167,8 +156,7 @@ fn the_tools_of_redis() {
     }
     let shares = commands_during(&nodes.each_ref().map(Node::server), 9_000, || {
         let words = ["--cluster", "-p", &nodes[0].port.to_string(), "-t", "set", "-n", "9000"];
-        let output = run(limited("redis-benchmark").args(words), "");
-        assert_eq!(output.code, Some(0), "{output:?}");
+        run(limited("redis-benchmark").args(words), "").success();
     });
     // Each node has as many connections, and serves them as quickly as the machine lets it.
     assert!(shares.iter().all(|share| *share >= 900), "{shares:?}");

@@ -10,8 +10,7 @@ const SAME_ID: &str = "two running nodes have the id";
 /// tombstones are dropped.
 fn with_an_old_copy(first: Node) -> [Node; 3] {
     let [first, original] = linked([first, Node::disk()]);
-    ok(&first, "PUT k v");
-    wait_for_value(&original, "k", Some("v"));
+    replicate(&first, "PUT k v", &original);
     let copy = original.copy();
     ok(&first, "DELETE k");
     wait_for_field(&first, "tombstones", "0");
@@ -35,7 +34,7 @@ fn an_old_copy_takes_no_writes_before_or_after_its_original_has_left() {
 fn a_directory_that_was_copied_file_by_file_is_an_old_copy() {
     let [first, original, mut copy] = with_an_old_copy(Node::memory());
     for late in ["node", "segments"] {
-        std::fs::copy(original.directory().join(late), copy.directory().join(late)).unwrap();
+        fs::copy(original.directory().join(late), copy.directory().join(late)).unwrap();
     }
     drop(original);
     copy.restart();

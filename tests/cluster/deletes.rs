@@ -1,10 +1,9 @@
 //! Deleted and expired values make room: a cache with peers refuses no write, and the memory of
 //! each node shrinks to its live values.
 
-use std::ops::Range;
-
 use super::*;
 use kvstore::store::record::HEADER_BYTES;
+use std::ops::Range;
 
 /// The size of the record that [`put`] makes.
 const RECORD_BYTES: usize = HEADER_BYTES + 7 + 1;
@@ -32,7 +31,7 @@ fn wait_until_small(nodes: &[Node], live: usize) {
     let (began, allowed) = (Instant::now(), live * RECORD_BYTES * 11 / 10 + MIB);
     for node in nodes {
         wait_until(&format!("{} has {live} keys in at most {allowed} bytes", node.port), || {
-            let used: usize = figure(node, "memory", "used_memory").parse().expect("a number");
+            let used = node.connect().number("memory used_memory") as usize;
             reply(node, "DBSIZE") == live.to_string() && used <= allowed
         });
     }

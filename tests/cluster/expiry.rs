@@ -1,22 +1,19 @@
 //! Values that expire: in both kinds of cluster, through restarts, over HTTP and in exports.
 
 use super::*;
-use common::measure::one_of_three;
-use common::resident_bytes;
 use kvstore::store::version::wall_clock_ms;
 
 #[test]
 fn what_has_expired_stays_expired_through_a_cut_a_restart_and_an_older_value() {
     let [first, mut second] = linked([Node::memory(), Node::disk().with(&[FAULTS])]);
-    ok(&first, "SET k old");
-    wait_for_value(&second, "k", Some("old"));
+    replicate(&first, "SET k old", &second);
     second.cut(true);
     ok(&first, "SET k new PX 300");
     assert_has(reply(&first, "INFO keyspace"), "keys=1,expires=1,avg_ttl=");
     wait_for_reply(&first, "DBSIZE", 0);
-    assert_eq!(figure(&first, "stats", "expired_keys"), "1");
+    assert_eq!(first.connect().info("stats expired_keys"), "1");
     ok(&first, "CONFIG RESETSTAT");
-    assert_eq!(figure(&first, "stats", "expired_keys"), "0");
+    assert_eq!(first.connect().info("stats expired_keys"), "0");
     assert_eq!(reply(&second, "GET k"), "old");
     second.cut(false);
     wait_for_value(&second, "k", None);
@@ -37,8 +34,8 @@ fn with_raft_a_value_expires_on_every_node_at_once_and_a_lock_is_free_again() {
     let cluster = RaftCluster::start(3, &[]);
     for node in [&cluster[cluster.leader()], &cluster[cluster.follower()]] {
         // It expires while this thread sleeps, and not before, on a busy machine too.
-        let commands = "SET lock me NX PX 1000; SET lock you NX PX 1000; DELIFEQ lock you";
-        node.connect().ask(request(commands), "+OK\r\n$-1\r\n:0\r\n");
+        let locks = "SET lock me NX PX 1000; SET lock you NX PX 1000";
+        node.connect().check(&format!("{locks}; DELIFEQ lock you -> +OK; nil; :0"));
         thread::sleep(Duration::from_millis(1_000));
         // Readers need not wait for the thread that removes it.
         for reader in &cluster.nodes {
@@ -129,7 +126,7 @@ fn http_and_exports_keep_the_expiry() {
     assert_eq!((put("/keys/a?ttl=100"), put("/keys/b"), put("/keys/c?ttl=0")), (204, 204, 400));
     assert_eq!(http::get(&node, "/keys/a").header("Ttl"), Some("100"));
     assert_eq!(http::get(&node, "/keys/b").header("Ttl"), None);
-    other.connect().ask(export(&node, &[]).stdout, "+OK\r\n+OK\r\n");
+    other.connect().ask(export(&node, "").stdout, "+OK\r\n+OK\r\n");
     for command in ["PEXPIRETIME a", "PEXPIRETIME b"] {
         assert_eq!(reply(&other, command), reply(&node, command));
     }
@@ -143,7 +140,7 @@ fn one_value_that_expires_costs_an_export_no_round_trip_for_each_key() {
     put_keys(follower, 1_000, 5);
     ok(follower, "SET session value EX 3600");
     let before = number(follower, "raft_forwarded_reads");
-    assert_has(export(follower, &[]).stderr, "exported 1001 keys");
+    assert_has(export(follower, "").stderr, "exported 1001 keys");
     let batches = number(follower, "raft_forwarded_reads") - before;
     assert!((10..100).contains(&batches), "{batches} batches");
 }

@@ -5,12 +5,11 @@
 //! its link down: packets vanish, and connections hang. Elsewhere `PARTITION` cuts. A failure
 //! prints its seed; `SEED=n` makes the same choices again, though not at the same moments.
 
-use std::sync::Arc;
-
 use super::histories::{KEYS, check, drive, wait_for_puts};
 use super::*;
 use crate::linearizability::{Operation, Recorder};
-use common::network::Network;
+use Fault::*;
+use network::Network;
 
 /// Longest time until the next acknowledged write after the last fault was healed.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
@@ -35,8 +34,6 @@ pub enum Fault {
     /// Its disk takes nothing more.
     FullDisk,
 }
-
-use Fault::*;
 
 impl Fault {
     /// Those that the test can do: the last three need a machine and a disk for each node.
@@ -192,7 +189,7 @@ fn bad_minute(seed: u64) {
 #[test]
 #[ignore = "takes more than a minute; SEED chooses the faults"]
 fn histories_are_linearizable_through_a_bad_minute() {
-    bad_minute(seed().unwrap_or(0));
+    bad_minute(seed_or(0));
 }
 
 #[test]
@@ -249,7 +246,7 @@ fn inject_faults(nodes: &mut [Node], mut random: Random, seconds: u64, longest_m
 
 /// Three nodes without `--raft`, the last with its data on disk, have the same data in the end.
 fn converge(seconds: u64, longest_ms: u64) {
-    let seed = seed().unwrap_or_else(|| kvstore::random::random_id() >> 32);
+    let seed = seed_or(kvstore::random::random_id() >> 32);
     println!("SEED={seed}");
     let (network, kinds) =
         (Network::make(3).map(Arc::new), [Node::memory, Node::memory, Node::disk]);

@@ -31,10 +31,9 @@ fn a_dead_node_is_forgotten_by_all_and_the_ban_survives_a_restart() {
 #[test]
 fn a_forgotten_node_neither_gets_nor_takes_writes() {
     let [first, second] = in_memory(&[]);
-    ok(&first, "PUT k v");
-    wait_for_value(&second, "k", Some("v"));
-    let commands = format!("PEER FORGET {}; SET later v; WAIT 1 300", second.address());
-    first.connect().ask(request(&commands), "+OK\r\n+OK\r\n:0\r\n");
+    replicate(&first, "PUT k v", &second);
+    let forget = format!("PEER FORGET {}", second.address());
+    first.connect().check(&format!("{forget}; SET later v; WAIT 1 300 -> +OK; +OK; :0"));
     for command in ["PUT other w", "DELETE other", "FLUSHALL"] {
         wait_for_text(REMOVED, || reply(&second, command));
     }
@@ -80,10 +79,8 @@ fn a_forgotten_node_hands_over_what_only_it_has_got_from_others() {
     ok(&fourth, &format!("PARTITION {}", first.address()));
     ok(&fourth, &format!("PARTITION {}", second.address()));
     // After the first key, the third node compares. It rests when the second one comes.
-    ok(&fourth, "PUT k v");
-    wait_for_value(&first, "k", Some("v"));
-    ok(&fourth, "PUT last v");
-    wait_for_value(&third, "last", Some("v"));
+    replicate(&fourth, "PUT k v", &first);
+    replicate(&fourth, "PUT last v", &third);
     fourth.kill();
     forget(&first, &third);
     wait_for_value(&first, "last", Some("v"));
@@ -113,8 +110,7 @@ fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
 #[test]
 fn a_forgotten_node_brings_no_deleted_key_back() {
     let [first, second] = linked([Node::memory().with(&[FAULTS]), Node::disk()]);
-    ok(&first, "PUT k v");
-    wait_for_value(&second, "k", Some("v"));
+    replicate(&first, "PUT k v", &second);
     ok(&first, &format!("PARTITION {}", second.address()));
     ok(&first, "DELETE k");
     ok(&second, "PUT late v");

@@ -1,23 +1,20 @@
 //! Directories that released versions have written, in `tests/formats`, open whole, with nothing to
 //! do for the user.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
 use super::*;
-use common::network::Network;
-use kvstore::config::Configuration;
 use kvstore::node::Batch;
+use network::Network;
+use std::collections::BTreeMap;
 
 type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn folder(format: &str) -> PathBuf {
-    common::repository().join("tests/formats").join(format)
+    repository().join("tests/formats").join(format)
 }
 
 /// What a server answered before it ended.
 fn answered(format: &str, name: &str) -> Stored {
-    let text = std::fs::read(folder(format).join(name).with_extension("json")).expect("a file");
+    let text = fs::read(folder(format).join(name).with_extension("json")).expect("a file");
     let pairs: BTreeMap<String, String> = serde_json::from_slice(&text).expect("pairs");
     pairs.iter().map(|(key, value)| (from_base64(key), from_base64(value))).collect()
 }
@@ -33,8 +30,7 @@ fn from_base64(text: &str) -> Vec<u8> {
 
 /// Opens a directory as a server does, but calls no other node.
 fn opened(copy: &Node) -> Stored {
-    let configuration = Configuration { data_dir: Some(copy.directory()), ..Default::default() };
-    let node = kvstore::node::Node::open(configuration).expect("it opens");
+    let node = open_node(&copy.directory(), Configuration::default());
     node.serving.open();
     let mut batch = Batch::default();
     let keys = node.keys(b"*", &mut batch).expect("a listing");

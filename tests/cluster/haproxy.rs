@@ -1,14 +1,9 @@
 //! HAProxy in front of nodes: its checks see which of them serve, and requests of both kinds pass
 //! through it.
 
-use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
-use std::process::Stdio;
-
 use super::*;
-use common::Program;
-use common::disk::with_little_disk;
+use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 
 /// Three proxies: `redis` asks `PING`, `http` asks `/readyz`, and `named` does so by a name that no
 /// node knows.
@@ -39,7 +34,7 @@ listen named
 /// An HAProxy with its sockets in a folder of its own, so that it takes no port; killed when
 /// dropped.
 struct HaProxy {
-    folder: tempfile::TempDir,
+    folder: TempDir,
     _program: Program,
 }
 
@@ -52,7 +47,7 @@ impl HaProxy {
 
     /// The proxy of the page on balancing, `kvstore`, before three nodes.
     fn of_the_book(ports: [u16; 3]) -> HaProxy {
-        let mut text = common::blocks("src/book/balancing.md", "haproxy").remove(0);
+        let mut text = blocks("src/book/balancing.md", "haproxy").remove(0);
         let nodes = (8080..).zip(ports).map(|(its, own)| [its, own].map(|it| format!("host:{it}")));
         for [its, own] in nodes.chain([[":7000".into(), "\"unix@FOLDER/kvstore\"".into()]]) {
             assert_has(&text, &its);
@@ -65,10 +60,9 @@ impl HaProxy {
         let folder = tempfile::tempdir().expect("a folder");
         let text = format!("global\n stats socket \"FOLDER/stats\" mode 600\n{configuration}\n");
         let file = folder.path().join("haproxy.cfg");
-        std::fs::write(&file, text.replace("FOLDER", folder.path().to_str().unwrap())).unwrap();
+        fs::write(&file, text.replace("FOLDER", folder.path().to_str().unwrap())).unwrap();
         // It says here what is wrong with the file.
-        let checked = run(Command::new("haproxy").arg("-c").arg("-f").arg(&file), "");
-        assert_eq!(checked.code, Some(0), "{checked:?}");
+        run(Command::new("haproxy").arg("-c").arg("-f").arg(&file), "").success();
         let mut command = Command::new("haproxy");
         command.args(["-db", "-f"]).arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
         let program = Program(command.spawn().expect("haproxy runs"));
@@ -130,21 +124,20 @@ fn check_nodes() {
     for _ in 0..4 {
         assert_eq!(proxy.ask("redis", request("SET k v; QUIT")), "+OK\r\n+OK\r\n");
         let get = "GET /keys/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let answer = proxy.ask("http", get);
-        assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\nv"), "{answer}");
+        assert_like(proxy.ask("http", get), "HTTP/1.1 200 …\r\n\r\nv");
     }
     second.restart();
     proxy.wait_for_states(second.port, ["UP"; 3]);
 
     // `PING` needs the password, so `redis-check` finds the node down, as it does with Redis.
-    let locked = common::clients::server_with_password();
+    let locked = server_with_password();
     HaProxy::with_checks(&[locked.port]).wait_for_states(locked.port, ["DOWN", "UP", "UP"]);
 }
 
 /// A node that is killed, starts or cannot write gets no clients.
 fn balance_without_raft() {
-    let ([first, mut third], folder) = (in_memory(&[]), tempfile::tempdir().expect("a folder"));
-    let second = with_little_disk(folder.path(), &[&first], &[]);
+    let [first, mut third] = in_memory(&[]);
+    let second = Node::little_disk().peer(first.port).start();
     let proxy = HaProxy::of_the_book([first.port, second.port, third.port]);
     proxy.wait_until_served_by(&[first.port, second.port, third.port]);
     wait_for_text("read-only", || reply(&second, &format!("PUT k {}", "v".repeat(100_000))));

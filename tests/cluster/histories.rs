@@ -1,11 +1,9 @@
 //! What clients of real servers see is linearizable, at one node and with `--raft`.
 
-use std::collections::HashSet;
-use std::io::BufReader;
-
 use super::faults::{Fault, Outage};
 use super::*;
 use crate::linearizability::{Event, Operation, Outcome, Recorder, Session, value_of};
+use std::collections::HashSet;
 
 /// Keys that are put. Those behind them get conditional writes, which need `--raft`.
 const PUT_KEYS: usize = 5;

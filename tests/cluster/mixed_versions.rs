@@ -1,10 +1,7 @@
 //! The released version and this one in one cluster, as while its nodes are upgraded one at a time.
 
-use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::*;
-use common::released::released;
+use released::released;
 
 /// How many keys each node writes.
 const KEYS: usize = 1_000;

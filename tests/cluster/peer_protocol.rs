@@ -1,18 +1,15 @@
 //! The test plays a peer: it calls a node, or answers the node's call, byte by byte.
 
-use std::io::{BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-
 use super::*;
-use common::resident_bytes;
 use kvstore::command::operation::{Answer, Operation};
-use kvstore::config::{Configuration, KEY_BYTES_MAX};
+use kvstore::config::KEY_BYTES_MAX;
 use kvstore::node::Batch;
 use kvstore::peers::requests::{PeerReply, PeerRequest};
 use kvstore::store::KeyValueStore;
 use kvstore::store::digest::{SHARDS, bucket_of, key_hash, shard_of};
 use kvstore::store::record::Record;
 use kvstore::store::version::{COUNTER_BITS, Version, wall_clock_ms};
+use std::io;
 
 /// The node id of the peer that the test plays.
 const ID: &str = "00000000000000a1";
@@ -62,17 +59,11 @@ pub fn merge_from_the_future(server: &Server, ahead_ms: i64) {
 }
 
 /// A port at which `answer` serves each call, once the caller has sent something.
-fn listen(mut answer: impl FnMut(&mut TcpStream) -> std::io::Result<()> + Send + 'static) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let _ = stream.read(&mut [0; 4096]).and_then(|_| answer(&mut stream));
-            // Until the caller has hung up.
-            let _ = stream.read_to_end(&mut Vec::new());
-        }
-    });
-    port
+fn answering(answer: impl Fn(&mut TcpStream) -> io::Result<()> + Clone + Send + 'static) -> u16 {
+    listen(move |mut stream| {
+        let _ = stream.read(&mut [0; 4096]).and_then(|_| answer(&mut stream));
+        silent(stream);
+    })
 }
 
 #[test]
@@ -94,7 +85,7 @@ fn a_hello_is_version_2_and_anything_else_is_refused_with_the_way_out() {
     assert_eq!(number(&node, "peers_refused"), 3);
     // The answer, byte for byte.
     wire.send(hello(&introduction(NOWHERE, "anyone").replace(ID, other)));
-    let [id, run] = ["node_id", "run_id"].map(|name| figure(&node, "server", name));
+    let [id, run] = ["node_id", "run_id"].map(|name| node.connect().info(name));
     wire.expect("*3\r\n*10\r\n$1\r\n2\r\n$7\r\nkvstore\r\n");
     wire.expect(format!("$16\r\n{id}\r\n$16\r\n{run}\r\n$4\r\ndisk\r\n"));
     let (length, clock) = (wire.line(), wire.line());
@@ -114,13 +105,11 @@ fn without_a_password_no_client_makes_a_node_connect_to_other_machines() {
 
 #[test]
 fn a_hello_of_any_length_without_the_password_is_refused_and_counted() {
-    let server = common::clients::server_with_password();
+    let server = server_with_password();
     for words in 0..20 {
         server.connect().ask(hello(&"x ".repeat(words)), "-NOAUTH Authentication required.\r\n");
     }
-    let password = Some(common::clients::PASSWORD.into());
-    let mut client = Client::connect_any(vec![server.address()], password, SOON).unwrap();
-    assert_has(plain(client.request(&[b"INFO"]).unwrap()), "peers_refused:20\r\n");
+    server.connect().check(&format!("AUTH '{PASSWORD}'; INFO -> +OK; …peers_refused:20\\r\\n…"));
 }
 
 #[test]
@@ -132,8 +121,7 @@ fn peer_commands_need_a_hello_and_valid_arguments() {
     }
     let mut wire = connect_as_peer(&node, NOWHERE);
     wire.ask(request("PEER DIGESTS"), format!("$8192\r\n{}\r\n", "\0".repeat(8_192)));
-    wire.ask(request("PEER DIGESTS 1024"), "-ERR not a number from 0 to 1023\r\n");
-    wire.ask(request("PEER VERSIONS 0 0"), "$0\r\n\r\n");
+    wire.check("PEER DIGESTS 1024; PEER VERSIONS 0 0 -> -ERR not a number from 0 to 1023; ''");
     wire.ask(merge(b"nonsense"), "-ERR record: shorter than its header\r\n");
     // A newer connection of the same node: the older one is closed.
     let mut newer = connect_as_peer(&node, NOWHERE);
@@ -192,7 +180,7 @@ fn only_a_peer_hears_how_much_of_its_batch_was_read() {
 fn all_questions_of_an_exchange_cost_one_fsync() {
     let node = Node::disk().with(&["--fsync=never"]).start();
     let mut wire = connect_as_peer(&node, NOWHERE);
-    let fsyncs = || figure(&node, "persistence", "log_fsyncs").parse::<u64>().expect("a number");
+    let fsyncs = || node.connect().number("persistence log_fsyncs");
     let mut cost = |questions: String| {
         let before = fsyncs();
         wire.send(request(&format!("{questions}PEER DIGESTS; ECHO end")));
@@ -274,8 +262,7 @@ fn a_node_with_members_keeps_tombstones_before_it_has_links() {
     let mut node = Node::disk().start();
     push(&node, &old_value());
     node.kill();
-    let configuration = Configuration { data_dir: Some(node.directory()), ..Default::default() };
-    let opened = kvstore::node::Node::open(configuration).expect("it opens");
+    let opened = open_node(&node.directory(), Configuration::default());
     assert!(!opened.serving.is_open(), "clients wait for the links");
     opened.serving.open();
     let deleted = opened.operate(&Operation::delete(b"k"), &mut Batch::default());
@@ -285,7 +272,7 @@ fn a_node_with_members_keeps_tombstones_before_it_has_links() {
 
 #[test]
 fn an_endless_answer_to_a_hello_is_cut_off() {
-    let port = listen(|stream| {
+    let port = answering(|stream| {
         stream.write_all(b"*1000000000\r\n")?;
         loop {
             stream.write_all(&b"*0\r\n".repeat(65_536))?;
@@ -304,21 +291,21 @@ fn an_answer_with_too_many_bans_is_refused_and_stored_nowhere() {
     let bans = Vec::from_iter((0..10_001).map(|id| format!("{id:016x}"))).join(" ");
     let [words, bans] = [introduction(NOWHERE, "anyone"), bans].map(|list| request(&list));
     let answer = [b"*3\r\n", &words[..], b"*0\r\n", &bans].concat();
-    let (port, node) = (listen(move |stream| stream.write_all(&answer)), Node::disk().start());
+    let (port, node) = (answering(move |stream| stream.write_all(&answer)), Node::disk().start());
     connect_as_peer(&node, &format!("localhost:{port}"));
     wait_for_row(&node, port, "10001 bans");
-    let file = std::fs::read_to_string(node.directory().join("node")).unwrap();
+    let file = fs::read_to_string(node.directory().join("node")).unwrap();
     assert!(!file.contains("banned") && file.contains(ID), "{file}");
 }
 
 #[test]
 fn a_redis_that_is_taken_for_a_node_is_logged_once() {
     let (called, calls) = std::sync::mpsc::channel();
-    let port = listen(move |stream| {
+    let port = answering(move |stream| {
         // Redis repeats what it was sent, and that has the time.
         let words = format!("'HELLO' '2' 'kvstore' '{}'", wall_clock_ms());
         write!(stream, "-ERR unknown command 'PEER', with args beginning with: {words} \r\n")?;
-        called.send(()).map_err(std::io::Error::other)
+        called.send(()).map_err(io::Error::other)
     });
     let node = Node::memory().peer(port).start();
     (0..4).for_each(|_| calls.recv_timeout(SOON).expect("it calls again"));
@@ -328,8 +315,8 @@ fn a_redis_that_is_taken_for_a_node_is_logged_once() {
 
 #[test]
 fn a_peer_that_never_answers_or_trickles_blocks_nobody() {
-    let silent = listen(|_| Ok(()));
-    let trickling = listen(|stream| {
+    let silent = answering(|_| Ok(()));
+    let trickling = answering(|stream| {
         stream.write_all(b"$600000\r\n")?;
         loop {
             stream.write_all(b"x")?;

@@ -3,13 +3,10 @@
 //! Their programs are in `tests/clients`.
 
 use super::*;
-use common::clients::{
-    PHPREDIS, expect_ok, have_client, have_library, have_module, limited, node, python, script,
-};
 
 /// Runs a program with a node that is alone, with a follower of a cluster with `--raft`, and with a
 /// node of a cluster without it.
-fn drive(program: std::path::PathBuf, name: &str) {
+fn drive(program: PathBuf, name: &str) {
     let (alone, cluster) = (Node::memory().start(), RaftCluster::start(2, &[]));
     let (follower, [_first, second]) = (&cluster[cluster.follower()], in_memory(&[]));
     for (port, way) in [(alone.port, "alone"), (follower.port, "raft"), (second.port, "eventual")] {

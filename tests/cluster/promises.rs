@@ -1,19 +1,9 @@
 //! What a reply promises: that what it shows stays, that a graceful stop loses nothing, that `WAIT`
 //! counts who holds it.
 
-use std::io::Read;
-
 use super::*;
 use kvstore::command::operation::Operation;
-use kvstore::config::Configuration;
 use kvstore::node::Batch;
-use kvstore::server::NodeServer;
-
-/// A server in this process, so that the test can delay a commit.
-fn in_process(data_dir: Option<std::path::PathBuf>) -> NodeServer {
-    let configuration = Configuration { port: 0, data_dir, ..Configuration::default() };
-    NodeServer::start(kvstore::node::Node::open(configuration).unwrap()).unwrap()
-}
 
 /// A request in HTTP if it has a path, as a line if it ends like one, and otherwise in RESP.
 fn encoded(words: &str) -> Vec<u8> {
@@ -35,7 +25,7 @@ fn only_a_reply_that_shows_a_key_to_be_gone_waits_for_the_delete() {
     let watching = "PING|PEERS|ROLE|INFO persistence|\
                     GET /status.json|GET /metrics|GET /readyz|GET /livez|GET /events";
     let directory = tempfile::tempdir().unwrap();
-    let server = in_process(Some(directory.path().into()));
+    let server = in_process(|it| it.data_dir = Some(directory.path().into()));
     let node = &server.node;
     for (requests, waits) in [(showing, true), (watching, false)] {
         for words in requests.split('|') {
@@ -97,9 +87,8 @@ fn a_graceful_stop_under_load_keeps_every_acknowledged_write_on_the_disk() {
 fn a_graceful_stop_behind_a_pipeline_answers_it_and_hands_it_over() {
     let [mut first, second] = in_memory(&[]);
     let mut wire = first.connect();
-    wire.send(
-        (0..20_000).map(|key| format!("PUT key{key} v\n")).collect::<String>() + "SHUTDOWN\n",
-    );
+    let puts: String = (0..20_000).map(|key| format!("PUT key{key} v\n")).collect();
+    wire.send(puts + "SHUTDOWN\n");
     assert_eq!(wire.rest().len(), 20_000 * "OK\n".len());
     assert_eq!(first.take().exit_code(), Some(0));
     wait_for_reply(&second, "DBSIZE", 20_000);
@@ -128,7 +117,7 @@ fn a_graceful_stop_waits_for_the_live_peer_and_not_for_the_dead_one() {
 
 #[test]
 fn a_node_that_stops_takes_neither_writes_nor_connections() {
-    let server = in_process(None);
+    let server = in_process(|_| ());
     let port = server.address.port();
     let (mut wire, mut probe) = (Wire::connect(port), Wire::connect(port));
     let mut readiness = || http::ask(&mut probe, "GET", "/readyz", &[], b"").status;
@@ -144,7 +133,7 @@ fn a_node_that_stops_takes_neither_writes_nor_connections() {
     assert_eq!(refused.to_string(), "stopping: ask another node (outcome unknown)");
     assert_eq!(readiness(), 503);
     server.stop().unwrap();
-    wait_until("it closes its port", || std::net::TcpStream::connect(("127.0.0.1", port)).is_err());
+    wait_until("it closes its port", || TcpStream::connect(("127.0.0.1", port)).is_err());
 }
 
 #[test]

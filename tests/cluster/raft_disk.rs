@@ -1,19 +1,8 @@
 //! What nodes with `--raft` keep on their disks: all of them are killed at once, the log is
 //! compacted under load, and the last node becomes a new cluster.
 
-use std::fs;
-
 use super::*;
-use common::Output;
-use common::disk::refused;
-
-/// Runs the command of a stopped node with more options, with which it must end with this code.
-#[track_caller]
-fn run_with(node: &Node, options: &[&str], code: i32) -> Output {
-    let output = run(&mut node.command_with(options), "");
-    assert_eq!(output.code, Some(code), "{output:?}");
-    output
-}
+use disk::refused;
 
 /// Kills all nodes at once while clients write, so many times. Everything that was acknowledged is
 /// there after each start.
@@ -25,9 +14,7 @@ fn kill_all_at_once(rounds: u64, options: &[&str]) {
             let client = Client::connect_any(addresses.clone(), None, SOON);
             let Ok(mut client) = client else { return Vec::new() };
             let keys = (0..).map(|number| format!("{round}:{writer}:{number}"));
-            Vec::from_iter(
-                keys.take_while(|_| goes_on()).filter(|key| client.put(key, key).is_ok()),
-            )
+            keys.take_while(|_| goes_on()).filter(|key| client.put(key, key).is_ok()).collect()
         };
         let acknowledged = under_load(4, write, || {
             let enough = keys.len() + 100 + random.below(200) as usize;
@@ -135,7 +122,7 @@ fn a_survivor_knows_its_data_and_can_become_a_new_cluster() {
     wait_for_own_data(&cluster[0]);
     cluster[0].kill();
     let end_of_log = |option: &str| {
-        let printed = run_with(&cluster[0], &[option], 0).stdout;
+        let printed = run(&mut cluster[0].command_with(&[option]), "").success();
         let (_, end) = printed.split_once("its log ends with entry ").expect("the end of the log");
         end.split([',', '\n']).next().expect("an index").to_string()
     };
@@ -162,27 +149,21 @@ fn a_survivor_knows_its_data_and_can_become_a_new_cluster() {
 #[test]
 fn an_export_of_a_survivor_has_all_of_its_data_or_names_the_way_out() {
     let mut cluster = survivor(&[QUICK, "--fsync=everysec"]);
-    let refused = export(&cluster[0], &[]);
-    assert_eq!((refused.code, &*refused.stdout), (Some(1), ""), "{}", refused.stderr);
-    assert_has(refused.stderr, "with --stale");
-    let partial = export(&cluster[0], &["--stale"]);
-    assert_eq!(partial.code, Some(1), "{}", partial.stderr);
+    export(&cluster[0], "").expect(1, "", "…with --stale…");
+    let partial = export(&cluster[0], "--stale");
+    partial.expect(1, "…", "…");
     let command = partial.stderr.split('`').nth(1).expect("a command");
     cluster[0].kill();
-    let words = command.strip_prefix("kvstore ").expect("this program").split_whitespace();
-    assert_eq!(run(Command::new(binary()).args(words), "").code, Some(0), "{command}");
+    run_kvstore(command.strip_prefix("kvstore ").expect("this program")).success();
     cluster[0].restart();
-    let whole = export(&cluster[0], &["--stale"]);
-    assert_eq!(whole.code, Some(0), "{}", whole.stderr);
-    assert_has(whole.stderr, "exported 100 keys");
+    export(&cluster[0], "--stale").expect(0, "…", "…exported 100 keys…");
     // A member of the old cluster looks everywhere for the third one.
     cluster[1].restart();
     let refusals = || reply(&cluster[1], "PEERS").matches("two clusters meet").count();
     wait_until("it has called the new cluster for both", || refusals() == 2);
     wait_until_ready(&cluster[0]);
     // The third one joins the new cluster, while the old one still looks for it at its address.
-    cluster[2].wipe();
-    cluster[2].restart();
+    cluster[2].restart_empty();
     wait_until("the old cluster has called it", || number(&cluster[2], "peers_refused") > 0);
     wait_until_ready(&cluster[2]);
 }
@@ -192,9 +173,8 @@ fn a_directory_without_data_does_not_become_a_new_cluster() {
     let node = Node::raft().with(&["--force-new-cluster"]);
     fs::create_dir(node.directory()).unwrap();
     for options in [&[][..], &["--salvage"]] {
-        let output = run_with(&node, options, 1);
-        assert_eq!(output.stdout, "");
-        assert_has(output.stderr, "has nothing to begin a cluster with");
+        let output = run(&mut node.command_with(options), "");
+        output.expect(1, "", "…has nothing to begin a cluster with…");
     }
 }
 
@@ -214,9 +194,8 @@ fn the_last_node_can_keep_what_is_readable_of_a_damaged_log() {
         let log = Server::spawn(cluster[0].command_with(options)).expect_err("it must not start");
         assert_has(log, "--force-new-cluster --salvage");
     }
-    let renewed = run_with(&cluster[0], &["--force-new-cluster", "--salvage"], 0);
-    assert_has(renewed.stderr, "are lost");
-    assert_has(renewed.stdout, "it has 99 keys");
+    let renewed = run(&mut cluster[0].command_with(&["--force-new-cluster", "--salvage"]), "");
+    renewed.expect(0, "…it has 99 keys…", "…are lost…");
     cluster[0].restart();
     cluster.wait_for_voters(1);
     for number in 0..100 {

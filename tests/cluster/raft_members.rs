@@ -24,8 +24,7 @@ fn members_are_removed_and_never_come_back_under_their_id() {
     let refusal = reply(&cluster[dead], "GET name");
     assert_has(refusal, "CLUSTERDOWN this id was removed from the cluster");
     // Emptied, it is a new node.
-    cluster[dead].wipe();
-    cluster[dead].restart();
+    cluster[dead].restart_empty();
     cluster.wait_for_voters(4);
     assert_ne!(field(&cluster[dead], "node_id"), id);
     // The leader itself.
@@ -59,8 +58,7 @@ fn two_members_at_one_address_are_distinguished_by_their_ids() {
     let mut cluster = RaftCluster::start(3, &[QUICK]);
     let wiped = cluster.follower();
     let (address, old) = (cluster[wiped].address(), field(&cluster[wiped], "node_id"));
-    cluster[wiped].wipe();
-    cluster[wiped].restart();
+    cluster[wiped].restart_empty();
     let new = field(&cluster[wiped], "node_id");
     wait_for_peers(&cluster[0], &new);
     wait_for_peers(&cluster[0], &format!("PEER FORGET {old} if it is gone"));
@@ -101,8 +99,7 @@ fn a_founder_whose_directory_was_emptied_serves_nothing() {
     cluster.put("name", "Dylan");
     let wait_for_refusal =
         |node: &Node| assert_has(wait_for_text(MISSED, || reply(node, "GET name")), "CLUSTERDOWN ");
-    cluster[0].wipe();
-    cluster[0].restart();
+    cluster[0].restart_empty();
     wait_for_refusal(&cluster[0]);
     assert_eq!(cluster.reply("GET name"), "Dylan", "the others serve");
     // Nobody joins it, and it does not forget this when it starts again.
@@ -112,8 +109,7 @@ fn a_founder_whose_directory_was_emptied_serves_nothing() {
     // All machines lost power, and this one started first. A client may have written to it.
     for has_written in [false, true] {
         cluster.nodes.iter_mut().for_each(Node::kill);
-        cluster[0].wipe();
-        cluster[0].restart();
+        cluster[0].restart_empty();
         wait_for_field(&cluster[0], "raft_role", "leader");
         if has_written {
             cluster.put("name", "new");
@@ -167,9 +163,7 @@ fn members_that_restart_at_other_addresses_find_each_other() {
     let mut cluster = RaftCluster::start(3, &[QUICK]);
     let wait_until_found = |cluster: &RaftCluster| {
         cluster.leader();
-        for node in cluster.running() {
-            ok(node, "PUT k v");
-        }
+        cluster.running().for_each(|node| ok(node, "PUT k v"));
         for node in cluster.running() {
             for other in cluster.running().filter(|other| other.port != node.port) {
                 wait_for_peers(node, &other.address());
@@ -208,6 +202,6 @@ fn a_removed_leader_keeps_no_slots() {
     ok(&cluster[leader], &format!("PEER FORGET {}", cluster[leader].address()));
     // Alone, the last node elects nobody: it knows no later leader than the removed one.
     cluster[(leader + 1) % 3].kill();
-    let shards = ask(&cluster[(leader + 2) % 3], &["CLUSTER", "SHARDS"]);
+    let shards = client(&cluster[(leader + 2) % 3]).request(&byte_words("CLUSTER SHARDS")).unwrap();
     assert!(matches!(&shards, Response::Array(shards) if shards.len() == 1), "{shards:?}");
 }

@@ -52,10 +52,8 @@ fn a_node_without_data_is_not_ready_while_one_that_it_does_not_know_misses_it() 
 #[test]
 fn a_first_node_that_has_lost_its_directory_is_not_ready_until_it_has_the_data() {
     let [mut first, second] = linked([Node::disk(), Node::disk()]);
-    ok(&first, "SET k v");
-    wait_for_value(&second, "k", Some("v"));
-    first.wipe();
-    first.restart();
+    replicate(&first, "SET k v", &second);
+    first.restart_empty();
     assert_has(readiness(&first), "503 ");
     wait_until_not_ready(&first, "start this one with");
     first.seeds = vec![second.address()];
@@ -74,8 +72,7 @@ fn two_nodes_that_have_lost_their_directories_do_not_reassure_each_other() {
     let [first, second, whole] = &mut nodes;
     first.seeds = vec![second.address()];
     for node in [&mut *first, &mut *second] {
-        node.wipe();
-        node.restart();
+        node.restart_empty();
     }
     wait_for(first, second.port, "live");
     whole.restart();

@@ -1,14 +1,8 @@
 //! The recipes of the pages on security and operations, carried out as they stand there: tunnels,
 //! containers, a service, alerts. Machines are network namespaces, with hosts files of their own.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-
 use super::*;
-use common::network::{Network, host};
-use common::{Program, blocks, quoted};
-use tempfile::TempDir;
+use network::{Network, host};
 
 const SECURITY: &str = "src/book/security.md";
 const OPERATIONS: &str = "src/book/operations.md";
@@ -36,9 +30,7 @@ impl Tunnels {
         let network = Network::make(4)?;
         let folder = tempfile::tempdir().unwrap();
         let certificates = &blocks(SECURITY, "sh")[0];
-        let made =
-            run(Command::new("bash").args(["-ec", certificates]).current_dir(folder.path()), "");
-        assert_eq!(made.code, Some(0), "{made:?}");
+        run(Command::new("bash").args(["-ec", certificates]).current_dir(&folder), "").success();
         let names = &blocks(SECURITY, "hosts")[0];
         let write = |name: &str, text: String| {
             let path = folder.path().join(name);
@@ -91,10 +83,8 @@ impl Tunnels {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn nodes_and_clients_talk_through_stunnel() {
-    let is_installed = have("stunnel", "stunnel4") && have("openssl", "openssl");
-    if !(is_installed && have("redis-cli", "redis-tools") && have("curl", "curl")) {
-        return;
-    }
+    require!(have("stunnel", "stunnel4") && have("openssl", "openssl"));
+    require!(have("redis-cli", "redis-tools") && have("curl", "curl"));
     let Some(tunnels) = Tunnels::make() else { return };
     let _stunnels = [1, 2, 3].map(|number| tunnels.start_stunnel(number));
     let mut nodes = [1, 2, 3].map(|number| tunnels.start_node(number));
@@ -124,16 +114,14 @@ fn nodes_and_clients_talk_through_stunnel() {
     nodes[2] = tunnels.start_node(3);
     tunnels.wait_for(&peers, "state=live");
 
-    if !common::clients::have_client("python/bin/python") {
-        return;
-    }
+    require!(have_client("python/bin/python"));
     let program = "\
 import redis
 tls = dict(password='secret', ssl=True, ssl_ca_certs='ca.pem',
     ssl_certfile='client.pem', ssl_keyfile='client.key')
 for node in redis.Redis('node1', 8080, **tls), redis.RedisCluster('node2', 8080, **tls):
     print(node.get('name'))";
-    let line = format!("{} -c {}", quoted(common::clients::python().display()), quoted(program));
+    let line = format!("{} -c {}", quoted(python().display()), quoted(program));
     tunnels.wait_for(&line, "b'Dylan'\nb'Dylan'\n");
 }
 
@@ -215,9 +203,8 @@ fn the_service_starts_and_stops_by_its_own_lines() {
         let line = line.replace("/usr/local/bin/kvstore", &quoted(binary().display()));
         let line = line.replace("/etc/kvstore.password", "${CREDENTIALS_DIRECTORY}/password");
         let mut command = Command::new("bash");
-        command
-            .args(["-c", &format!("IFS=; exec {line}")])
-            .env("CREDENTIALS_DIRECTORY", folder.path());
+        command.args(["-c", &format!("IFS=; exec {line}")]);
+        command.env("CREDENTIALS_DIRECTORY", folder.path());
         command.envs([("KVSTORE_BIND", "0.0.0.0"), ("KVSTORE_DATA_DIR", "")]);
         command
     };
@@ -230,9 +217,7 @@ fn the_service_starts_and_stops_by_its_own_lines() {
 
 #[test]
 fn systemd_knows_every_line_of_the_service() {
-    if !have("systemd-analyze", "systemd") {
-        return;
-    }
+    require!(have("systemd-analyze", "systemd"));
     let service = &blocks(OPERATIONS, "systemd")[0];
     let program = "/usr/local/bin/kvstore";
     assert!(service.contains(program));
@@ -252,11 +237,9 @@ fn systemd_knows_every_line_of_the_service() {
 
 #[test]
 fn alerts_and_dashboard_ask_for_metrics_that_exist() {
-    if !have("promtool", "prometheus") {
-        return;
-    }
+    require!(have("promtool", "prometheus"));
     let folder = tempfile::tempdir().unwrap();
-    let dashboard = fs::read_to_string(common::repository().join("src/book/dashboard.json"));
+    let dashboard = fs::read_to_string(repository().join("src/book/dashboard.json"));
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard.unwrap()).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
@@ -269,8 +252,7 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist() {
     fs::write(folder.path().join("rules.yaml"), &rules).unwrap();
     fs::write(folder.path().join("tests.yaml"), include_str!("alerts.yaml")).unwrap();
     for arguments in [["check", "rules", "rules.yaml"], ["test", "rules", "tests.yaml"]] {
-        let output = run(Command::new("promtool").args(arguments).current_dir(folder.path()), "");
-        assert_eq!(output.code, Some(0), "{output:?}");
+        run(Command::new("promtool").args(arguments).current_dir(&folder), "").success();
     }
 
     let metrics =

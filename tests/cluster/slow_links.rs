@@ -3,9 +3,6 @@
 
 use super::peer_protocol::merge_from_the_future;
 use super::*;
-use common::disk::{Tmpfs, with_little_disk};
-use kvstore::config::Configuration;
-use kvstore::server::NodeServer;
 
 /// How much a count grows in so many seconds.
 fn growth(seconds: u64, count: impl Fn() -> u64) -> u64 {
@@ -20,13 +17,12 @@ fn a_batch_that_takes_longer_than_the_reply_timeout_arrives() {
     slow.restart();
     wait_until_ready(&slow);
     // In this process, because no option sets the timeout.
-    let mut configuration = Configuration { port: 0, ..Configuration::default() };
-    configuration.replication.seeds = vec![format!("localhost:{}", path.port)];
-    configuration.limits.link_reply_timeout = Duration::from_secs(2);
-    let fast = NodeServer::start(kvstore::node::Node::new(configuration)).expect("it starts");
+    let fast = serve(|configuration| {
+        configuration.replication.seeds = vec![format!("localhost:{}", path.port)];
+        configuration.limits.link_reply_timeout = Duration::from_secs(2);
+    });
     let pairs: String = (0..400).map(|key| format!(" key{key} {}", "v".repeat(1_000))).collect();
-    let mut wire = Wire::connect(fast.address.port());
-    wire.ask(request(&format!("MSET{pairs}; SET late v")), "+OK\r\n+OK\r\n");
+    Wire::connect(fast).check(&format!("MSET{pairs}; SET late v -> +OK; +OK"));
     wait_for_value(&slow, "late", Some("v"));
     wait_for_reply(&slow, "DBSIZE", 401);
 }
@@ -51,9 +47,8 @@ fn a_node_that_replaced_another_at_its_address_gets_everything_in_ci() {
 
 #[test]
 fn two_nodes_whose_disks_fail_call_each_other_seldom_and_log_it_once() {
-    let (folder, always) = (tempfile::tempdir().unwrap(), ["--fsync=always"]);
-    let first = with_little_disk(&folder.path().join("a"), &[], &always);
-    let second = with_little_disk(&folder.path().join("b"), &[&first], &always);
+    let first = Node::little_disk().with(&["--fsync=always"]).start();
+    let second = Node::little_disk().with(&["--fsync=always"]).peer(first.port).start();
     let both = [(&first, second.port), (&second, first.port)];
     both.iter().for_each(|(node, other)| wait_for(node, *other, "live"));
     for (node, _) in both {
@@ -107,7 +102,6 @@ fn refused_records_are_not_sent_again_and_again_in_ci() {
     let sent = growth(5, || number(&ahead, "sent_bytes"));
     assert!(sent < 300_000, "{sent} bytes in 5 s");
     // The other direction works.
-    ok(&strict, "PUT other v");
-    wait_for_value(&ahead, "other", Some("v"));
+    replicate(&strict, "PUT other v", &ahead);
     assert_eq!(number(&ahead, "queue_overflows"), 0);
 }

@@ -1,15 +1,7 @@
 //! Transactions with `--raft` and on one node alone: replies as a real Redis gives them, and the
 //! default pipelines of client libraries. `histories.rs` has what holds while nodes are killed.
 
-use std::path::PathBuf;
-
 use super::*;
-use common::clients::{expect_ok, have_client, have_library, limited, python, script};
-use common::redis::Redis;
-
-fn send(client: &mut Client, command: &str) -> kvstore::error::Result<Response> {
-    client.request(&Vec::from_iter(command.split(' ').map(str::as_bytes)))
-}
 
 #[test]
 fn a_client_that_loses_its_connection_does_not_go_on_outside_its_transaction() {
@@ -18,11 +10,14 @@ fn a_client_that_loses_its_connection_does_not_go_on_outside_its_transaction() {
         [["MULTI", "SET k v", "DEL other", "EXEC"], ["WATCH k", "MULTI", "SET k v", "EXEC"]]
     {
         let mut client = cluster.client();
-        assert_eq!(plain(send(&mut client, begin).expect("begun")), "OK");
+        assert_eq!(plain(client.request(&byte_words(begin)).expect("begun")), "OK");
         let node = cluster.nodes.iter_mut().find(|node| node.door() == client.address()).unwrap();
         node.kill();
         for command in rest {
-            assert_has(send(&mut client, command).unwrap_err().to_string(), "its transaction");
+            assert_has(
+                client.request(&byte_words(command)).unwrap_err().to_string(),
+                "its transaction",
+            );
         }
         // There may be no leader yet.
         assert_eq!(poll("it is answered", || client.get("k").ok()), None);
@@ -47,7 +42,7 @@ const COMMANDS: &str = "\
     SET $key 1 EX 0; EXPIRE $key soon; INCRBY $key 1.5; MSET $key 1 other";
 
 fn any_command(random: &mut Random) -> String {
-    let mut any = |from: &[&str]| from[random.below(from.len() as u64) as usize].to_string();
+    let mut any = |from: &[&str]| pick(random, from).to_string();
     let (kept, gone) = (any(&["a", "b"]), any(&["x", "y"]));
     let (key, value) = (any(&[&kept, &gone]), any(&["1", "text", "20"]));
     let command = any(&Vec::from_iter(COMMANDS.split("; ")));
@@ -59,9 +54,7 @@ fn any_command(random: &mut Random) -> String {
 #[test]
 #[ignore = "compares with a real Redis"]
 fn replies_are_those_of_redis() {
-    if !have("redis-server", "redis-server") {
-        return;
-    }
+    require!(have("redis-server", "redis-server"));
     let (cluster, alone) =
         (RaftCluster::start(2, &[QUICK, "--fsync=never"]), Node::memory().start());
     for nodes in [[&cluster[0], &cluster[1]], [&alone, &alone]] {
@@ -71,7 +64,8 @@ fn replies_are_those_of_redis() {
         let (mut random, mut executed) = (Random(1), 0);
         for _ in 0..8_000 {
             let (client, command) = (random.below(2) as usize, any_command(&mut random));
-            let [theirs, ours] = pairs[client].each_mut().map(|it| send(it, &command).unwrap());
+            let [theirs, ours] =
+                pairs[client].each_mut().map(|it| it.request(&byte_words(&command)).unwrap());
             assert_eq!(ours, theirs, "client {client}: {command}");
             executed += u64::from(command == "EXEC" && matches!(ours, Response::Array(_)));
         }
@@ -84,7 +78,8 @@ fn scripts_at_all_nodes_lose_no_count() {
     let cluster = RaftCluster::start(3, &[QUICK]);
     let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
     let count = |index: usize, _: &dyn Fn() -> bool| {
-        let run = || plain(ask(&cluster[index], &["EVAL", script, "1", "hits"]));
+        let words = [b"EVAL", script.as_bytes(), b"1", b"hits"];
+        let run = || plain(client(&cluster[index]).request(&words).expect("a reply"));
         let won = || Some(run()).filter(|it| !it.ends_with("(nothing was changed)"));
         (0..30).for_each(|_| assert_eq!(poll("the others leave it a turn", won), NIL));
     };
@@ -97,27 +92,22 @@ fn a_transaction_is_answered_in_both_versions_of_the_protocol() {
     let cluster = RaftCluster::start(2, &[QUICK]);
     for node in &cluster.nodes {
         let mut wire = node.connect();
-        let conflict = request("SET k abc; WATCH k; SET k abc; MULTI; GET k; EXEC");
-        let queued = "+OK\r\n+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n";
-        wire.ask(&conflict, format!("{queued}*-1\r\n"));
-        let failing = request("MULTI; SET k v; MGET k nobody; EXEC; GET k");
-        let replies = "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n*2\r\n$1\r\nv\r\n";
-        wire.ask(&failing, format!("{replies}$-1\r\n$1\r\nv\r\n"));
-        wire.send(request("HELLO 3"));
-        wire.read_until(b"modules\r\n*0\r\n");
-        wire.ask(&conflict, format!("{queued}_\r\n"));
-        wire.ask(&failing, format!("{replies}_\r\n$1\r\nv\r\n"));
-        wire.ask(request("WATCH k; UNWATCH; SET k v"), "+OK\r\n+OK\r\n+OK\r\n");
-        wire.ask(request("MULTI; EXEC"), "+OK\r\n*0\r\n");
-        wire.ask(
-            request("MULTI; DBSIZE; SET z 1; PING; EXEC; DEL z"),
-            "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:2\r\n+OK\r\n+PONG\r\n:1\r\n",
-        );
-        // What cannot be inside is refused, and with it all the others.
-        wire.ask(
-            request("MULTI; SET k w; SCAN 0; EXEC; GET k"),
-            "+OK\r\n+QUEUED\r\n-ERR Command not allowed inside a transaction\r\n\
-             -EXECABORT Transaction discarded because of previous errors.\r\n$1\r\nv\r\n",
+        for (version, no_list, nil) in [(2, "*-1", "nil"), (3, "_", "_")] {
+            wire.check(&format!(
+                "HELLO {version} -> …'modules', []…
+                 SET k abc; WATCH k; SET k abc; MULTI; GET k; EXEC -> \
+                     +OK; +OK; +OK; +OK; +QUEUED; {no_list}
+                 MULTI; SET k v; MGET k nobody; EXEC; GET k -> \
+                     +OK; +QUEUED; +QUEUED; [+OK, ['v', {nil}]]; 'v'"
+            ));
+        }
+        wire.check(
+            "WATCH k; UNWATCH; SET k v; MULTI; EXEC -> +OK; +OK; +OK; +OK; []
+             MULTI; DBSIZE; SET z 1; PING; EXEC; DEL z -> \
+                 +OK; +QUEUED; +QUEUED; +QUEUED; [:2, +OK, +PONG]; :1
+             # What cannot be inside is refused, and with it all the others.
+             MULTI; SET k w; SCAN 0 -> +OK; +QUEUED; -ERR Command not allowed inside a transaction
+             EXEC; GET k -> -EXECABORT Transaction discarded because of previous errors.; 'v'",
         );
     }
 }
@@ -131,10 +121,8 @@ fn a_transaction_is_at_most_as_long_as_an_entry() {
     wire.send(resp(&[b"SET", b"b", &value]));
     let refusal = wire.line();
     assert!(refusal.ends_with("64 MiB, or a million keys (not stored)"), "{refusal}");
-    wire.ask(
-        request("EXEC; EXISTS a"),
-        "-EXECABORT Transaction discarded because of previous errors.\r\n:0\r\n",
-    );
+    wire.check("EXEC -> -EXECABORT Transaction discarded because of previous errors.");
+    wire.check("EXISTS a -> :0");
     // It may also grow too long while it is executed.
     let all = [&[&b"MULTI"[..]][..], &[b"SET", b"a", &value], &[b"APPEND", b"a", b"x"], &[b"EXEC"]];
     wire.ask(all.map(resp).concat(), "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
@@ -156,7 +144,7 @@ fn default_pipelines_of_client_libraries_work() {
         drive(python(), "transactions.py");
     }
     if have_client("node_modules/ioredis") {
-        drive(common::clients::node(), "transactions.mjs");
+        drive(node(), "transactions.mjs");
     }
     let probe = "require 'Predis/Autoloader.php'; exit(extension_loaded('redis') ? 0 : 1);";
     if have_library(&["php", "-r", probe], "php-redis php-predis") {

@@ -1,13 +1,8 @@
 //! A real browser: headless Chromium, driven through chromedriver's HTTP interface (W3C WebDriver).
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::sync::{Condvar, Mutex};
-
+use super::*;
 use serde_json::{Value, json};
-
-use super::{Program, SOON, Wire, have, http, poll};
+use std::sync::Condvar;
 
 /// Browsers at one time: each draws as fast as the processors let it.
 const BROWSERS_MAX: usize = 2;
@@ -37,7 +32,7 @@ pub struct Browser {
     session: String,
     _driver: Program,
     _turn: Turn,
-    _profile: tempfile::TempDir,
+    _profile: TempDir,
 }
 
 impl Browser {
@@ -46,17 +41,11 @@ impl Browser {
         if !have("chromedriver", "chromium-driver") || !have("chromium", "chromium") {
             return None;
         }
-        let turn = Turn::wait();
+        let _turn = Turn::wait();
         // One that finds its port taken ends.
-        let (driver, port) = poll("chromedriver starts", start_driver);
-        let profile = tempfile::tempdir().unwrap();
-        let mut browser = Browser {
-            port,
-            session: String::new(),
-            _driver: driver,
-            _turn: turn,
-            _profile: profile,
-        };
+        let (_driver, port) = poll("chromedriver starts", start_driver);
+        let _profile = tempfile::tempdir().unwrap();
+        let mut browser = Browser { port, session: String::new(), _driver, _turn, _profile };
         let options = json!({ "args": [
             "--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-sync",
             "--no-proxy-server",
@@ -104,7 +93,7 @@ impl Browser {
     /// Waits until a JavaScript expression is true.
     #[track_caller]
     pub fn wait_until(&self, condition: &str) {
-        poll(condition, || (self.eval(condition) == true).then_some(()));
+        wait_until(condition, || self.eval(condition) == true);
     }
 
     /// The text of the first element that a selector finds; empty if there is none.
@@ -116,7 +105,7 @@ impl Browser {
 
     #[track_caller]
     pub fn wait_for_text(&self, selector: &str, text: &str) {
-        poll(&format!("{selector} says {text:?}"), || (self.text(selector) == text).then_some(()));
+        wait_until(&format!("{selector} says {text:?}"), || self.text(selector) == text);
     }
 
     fn element(&self, selector: &str) -> String {
@@ -126,19 +115,20 @@ impl Browser {
         id.unwrap_or_else(|| panic!("no {selector}: {found}")).to_string()
     }
 
+    /// Does something to an element, which must work.
+    fn act(&self, selector: &str, action: &str, body: &Value) {
+        let path = format!("/element/{}/{action}", self.element(selector));
+        assert_eq!(self.call("POST", &path, body), Value::Null, "{selector}");
+    }
+
     /// A click of the mouse, as a person makes it: fails when something else is in front.
     pub fn click(&self, selector: &str) {
-        let clicked =
-            self.call("POST", &format!("/element/{}/click", self.element(selector)), &json!({}));
-        assert_eq!(clicked, Value::Null, "{selector}");
+        self.act(selector, "click", &json!({}));
     }
 
     pub fn type_into(&self, selector: &str, text: &str) {
-        let element = self.element(selector);
-        self.call("POST", &format!("/element/{element}/clear"), &json!({}));
-        let typed =
-            self.call("POST", &format!("/element/{element}/value"), &json!({ "text": text }));
-        assert_eq!(typed, Value::Null, "{selector}");
+        self.call("POST", &format!("/element/{}/clear", self.element(selector)), &json!({}));
+        self.act(selector, "value", &json!({ "text": text }));
     }
 
     /// Presses a button of the form, and waits for what it says of that.
@@ -176,9 +166,7 @@ impl Browser {
     }
 
     pub fn press_enter(&self, selector: &str) {
-        let path = format!("/element/{}/value", self.element(selector));
-        let pressed = self.call("POST", &path, &json!({ "text": "\u{e007}" }));
-        assert_eq!(pressed, Value::Null, "{selector}");
+        self.act(selector, "value", &json!({ "text": "\u{e007}" }));
     }
 
     /// What the browser put into its console as an error: a status, or the message.
@@ -198,11 +186,9 @@ impl Browser {
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Value {
-        let mut wire = Wire::connect(self.port);
-        let answer =
-            http::ask(&mut wire, method, path, &["Host: localhost"], body.to_string().as_bytes())
-                .json();
-        answer["value"].clone()
+        let (mut wire, body) = (Wire::connect(self.port), body.to_string());
+        http::ask(&mut wire, method, path, &["Host: localhost"], body.as_bytes()).json()["value"]
+            .take()
     }
 }
 
@@ -211,11 +197,11 @@ fn start_driver() -> Option<(Program, u16)> {
     let mut command = Command::new("chromedriver");
     command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
     let mut driver = command.spawn().unwrap();
-    let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = lines_of(driver.stdout.take());
     let port = lines.find_map(|line| {
         line.strip_suffix('.')?.rsplit_once("successfully on port ")?.1.parse().ok()
     });
-    std::thread::spawn(move || lines.for_each(drop));
+    thread::spawn(move || lines.for_each(drop));
     Some((Program(driver), port?))
 }
 

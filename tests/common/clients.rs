@@ -1,10 +1,7 @@
 //! Driving programs and libraries that other people wrote.
 
+use super::*;
 use std::ffi::OsStr;
-use std::path::PathBuf;
-use std::process::Command;
-
-use super::{Output, Server, clients_folder, have, repository, run, skip, words};
 
 pub const PASSWORD: &str = "correct horse";
 

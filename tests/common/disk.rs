@@ -1,36 +1,11 @@
 //! Disks of a test's own.
 
-use std::fs;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use tempfile::TempDir;
-
-use super::cluster::peers;
-use super::{Server, assert_like, binary, have, run};
+use super::*;
 
 /// A server on this data directory.
 pub fn start(directory: &Path, options: &[&str]) -> Server {
     let directory = directory.to_str().expect("a path in UTF-8");
     Server::start(&[&["--data-dir", directory], options].concat())
-}
-
-/// A server whose files can have 32 KiB.
-pub fn with_little_disk(directory: &Path, seeds: &[&Server], options: &[&str]) -> Server {
-    let peers = peers(seeds);
-    let peers = peers.iter().map(String::as_str);
-    with_file_limit(directory, 32, &options.iter().copied().chain(peers).collect::<Vec<_>>())
-}
-
-/// A server whose writes fail beyond so many KiB of a file.
-pub fn with_file_limit(directory: &Path, kib: u32, options: &[&str]) -> Server {
-    let mut command = Command::new("sh");
-    // The limit is in blocks of 512 bytes.
-    command.args(["-c", &format!("ulimit -f {}; exec \"$0\" \"$@\"", 2 * kib)]).arg(binary());
-    command.args(["server", "0", "--data-dir"]).arg(directory).args(options);
-    command.env("RUST_LOG", "info");
-    Server::spawn(command).expect("it starts")
 }
 
 /// Fails unless a server exits with code 1 and a message like this pattern, and leaves its data
@@ -46,9 +21,7 @@ pub fn expect_refusal(directory: &Path, options: &[&str], pattern: &str) -> Stri
 
 /// A server that is expected not to start: its exit status and log.
 pub fn refused(options: &[&str]) -> String {
-    let mut command = Command::new(binary());
-    command.args(["server", "0"]).args(options);
-    Server::spawn(command).expect_err("it must not start")
+    Server::spawn(Node::memory().at(0).command_with(options)).expect_err("it must not start")
 }
 
 /// Names and contents of all files in a directory.
@@ -92,8 +65,7 @@ impl Tmpfs {
     pub fn fill(&self, is_full: bool) {
         let path = self.path().join("filler");
         if !is_full {
-            fs::remove_file(path).expect("removed");
-            return;
+            return fs::remove_file(path).expect("removed");
         }
         let mut filler = fs::File::create(path).expect("an inode is left");
         while filler.write_all(&[1; 4096]).is_ok() {}

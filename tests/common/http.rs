@@ -1,8 +1,6 @@
 //! Asking over HTTP, on a raw connection.
 
-use std::io::Read;
-
-use super::{Server, Wire, is_like, steps};
+use super::*;
 use serde_json::Value;
 
 /// A response, taken apart.
@@ -38,19 +36,11 @@ impl Response {
 
 /// Reads the response to a request with this method.
 pub fn read_response(wire: &mut Wire, method: &str) -> Response {
-    let mut head = String::new();
-    loop {
-        match wire.line() {
-            line if line.is_empty() => break,
-            line => head.push_str(&format!("{line}\n")),
-        }
-    }
+    let lines = std::iter::repeat_with(|| wire.line()).take_while(|line| !line.is_empty());
+    let head: String = lines.map(|line| line + "\n").collect();
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let mut response = Response {
-        status: status.unwrap_or_else(|| panic!("no response: {head:?}")),
-        head,
-        body: vec![],
-    };
+    let status = status.unwrap_or_else(|| panic!("no response: {head:?}"));
+    let mut response = Response { status, head, body: vec![] };
     let len = response.header("Content-Length").map_or(0, |len| len.parse().expect("a length"));
     if method != "HEAD" {
         response.body = vec![0; len];
@@ -75,14 +65,8 @@ pub fn ask(wire: &mut Wire, method: &str, target: &str, headers: &[&str], body: 
 }
 
 /// One request on a connection of its own.
-pub fn once(
-    server: &Server,
-    method: &str,
-    target: &str,
-    headers: &[&str],
-    body: &[u8],
-) -> Response {
-    ask(&mut server.connect(), method, target, headers, body)
+pub fn once(to: &Server, method: &str, target: &str, headers: &[&str], body: &[u8]) -> Response {
+    ask(&mut to.connect(), method, target, headers, body)
 }
 
 /// What a GET on a connection of its own answers.

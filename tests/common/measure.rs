@@ -1,7 +1,7 @@
 //! Comparing speeds on a machine that does other things too.
 
-use std::fmt::Debug;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use super::*;
+use std::sync::{MutexGuard, PoisonError};
 
 /// One measurement at a time, among the tests of a program.
 pub fn alone() -> MutexGuard<'static, ()> {

@@ -1,35 +1,42 @@
-//! What the tests share: real servers in their own processes, raw sockets, waiting with a deadline.
+//! What the tests share. `use crate::common::*` brings all that most of them need.
+//!
+//! [`Node`] starts servers, a [`Wire`] talks to them, and [`wait_until`] waits for a state.
 #![allow(dead_code, unused_imports, unused_macros)] // Each test file uses its part.
 
 pub mod browser;
-pub mod clients;
-pub mod cluster;
+mod clients;
+mod cluster;
 pub mod disk;
 pub mod http;
-pub mod measure;
+mod measure;
 pub mod network;
-pub mod raft;
-pub mod redis;
+mod raft;
+mod redis;
 pub mod released;
-pub mod slow;
+mod server;
+mod slow;
+mod terminal;
 mod transcript;
+mod wire;
 
-use std::fmt::Debug;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
-use std::time::{Duration, Instant};
+pub use std::fmt::Debug;
+pub use std::io::{BufRead, BufReader, Read, Write};
+pub use std::net::{Shutdown, TcpListener, TcpStream};
+pub use std::os::unix::fs::{PermissionsExt, symlink};
+pub use std::path::{Path, PathBuf};
+pub use std::process::{Child, Command, Stdio};
+pub use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+pub use std::sync::{Arc, Mutex, OnceLock};
+pub use std::time::{Duration, Instant};
+pub use std::{fs, thread};
 
-use kvstore::config::Configuration;
-use kvstore::node::Node;
-use kvstore::random::Random;
-use kvstore::server::NodeServer;
-pub use transcript::{assert_like, is_like, steps, words};
+pub use kvstore::client::{Client, Response, SILENCE_TIMEOUT, encode as resp};
+pub use kvstore::config::{Configuration, Limits};
+pub use kvstore::{random::Random, server::NodeServer};
+pub use tempfile::TempDir;
+
+pub use self::{clients::*, cluster::*, disk::Tmpfs, measure::*, raft::*, redis::*};
+pub use self::{server::*, slow::*, terminal::*, transcript::*, wire::*};
 
 pub const MIB: usize = 1 << 20;
 
@@ -116,169 +123,6 @@ pub fn blocks(page: &str, kind: &str) -> Vec<String> {
     blocks.filter_map(|rest| Some(rest.split_once("```")?.0.to_string())).collect()
 }
 
-/// A server process on a free port; killed when dropped.
-#[derive(Debug)]
-pub struct Server {
-    /// Where tests reach it; one on a machine of its own is not at `127.0.0.1`.
-    pub host: String,
-    pub port: u16,
-    /// What it printed until it served.
-    pub printed: String,
-    child: Child,
-    log: Arc<Mutex<String>>,
-}
-
-impl Server {
-    /// Starts a server with these options.
-    pub fn start(options: &[&str]) -> Server {
-        Server::start_on(0, options, &[])
-    }
-
-    /// Starts a server that requires a password.
-    pub fn with_password(password: &str, options: &[&str]) -> Server {
-        Server::start_on(0, options, &[("KVSTORE_PASSWORD", password)])
-    }
-
-    /// Starts a server with options and environment variables on a port (0: any).
-    pub fn start_on(port: u16, options: &[&str], variables: &[(&str, &str)]) -> Server {
-        let mut command = Command::new(binary());
-        command.envs(variables.iter().copied());
-        Server::serve(command, port, options)
-    }
-
-    /// Starts a server of any version on a port (0: any).
-    pub fn of(program: &Path, port: u16, options: &[&str]) -> Server {
-        Server::serve(Command::new(program), port, options)
-    }
-
-    fn serve(mut command: Command, port: u16, options: &[&str]) -> Server {
-        command.arg("server").arg(port.to_string()).args(options);
-        Server::spawn(command).unwrap_or_else(|log| panic!("the server did not start: {log}"))
-    }
-
-    /// Starts a server by any command that ends in one; its log if it ends before it serves.
-    pub fn spawn(mut command: Command) -> Result<Server, String> {
-        raise_descriptor_limit();
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("the server can be run");
-        let log = Arc::new(Mutex::new(String::new()));
-        let (stderr, copy) = (child.stderr.take().expect("piped"), Arc::clone(&log));
-        let reader = thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                let mut log = copy.lock().unwrap();
-                log.push_str(&line);
-                log.push('\n');
-            }
-        });
-        let mut stdout = BufReader::new(child.stdout.take().expect("piped"));
-        let (mut line, mut printed) = (String::new(), String::new());
-        while stdout.read_line(&mut line).expect("the server prints text") > 0 {
-            printed.push_str(&line);
-            if let Some(port) = line.trim().strip_prefix("Server started on port ") {
-                let port = port.parse().expect("a port number");
-                // Keep reading, so that the server never writes to a closed or full pipe.
-                thread::spawn(move || stdout.read_to_string(&mut String::new()));
-                let host = "127.0.0.1".into();
-                return Ok(Server { host, port, printed, child, log });
-            }
-            line.clear();
-        }
-        let status = child.wait().expect("it ended");
-        // The reader of stderr ends with the pipe: then all last words are there.
-        reader.join().expect("read");
-        let said = log.lock().unwrap().clone();
-        Err(format!("{status}: {said}"))
-    }
-
-    /// `host:port`.
-    pub fn address(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
-
-    /// A raw connection.
-    pub fn connect(&self) -> Wire {
-        Wire::connect_to(&self.address())
-    }
-
-    /// Writes until a `--max-memory` of about 1 MiB leaves no room for the smallest value.
-    pub fn fill_memory(&self) {
-        let mut wire = self.connect();
-        for len in [100_000, 1_000, 1] {
-            let value = "x".repeat(len);
-            let is_refused = |key| wire.query(&format!("SET {len}-{key} {value}")) != "+OK";
-            assert!((0..200).any(is_refused), "the server has no memory limit");
-        }
-    }
-
-    /// Waits until the server has logged this: it may have done something before its words arrive
-    /// here.
-    #[track_caller]
-    pub fn wait_for_log(&self, words: &str) {
-        poll(&format!("the log says '{words}'"), || self.log().contains(words).then_some(()));
-    }
-
-    /// What the server logged so far.
-    pub fn log(&self) -> String {
-        self.log.lock().unwrap().clone()
-    }
-
-    /// The process id.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// `kill -9`, and waits for the end.
-    pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-
-    /// The exit code, once the process has ended.
-    pub fn exit_code(&mut self) -> Option<i32> {
-        poll("the server ends", || self.child.try_wait().expect("its state")).code()
-    }
-
-    /// Whether the process still runs.
-    pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("its state").is_none()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-        if thread::panicking() {
-            eprintln!("--- log of the server on port {} ---\n{}", self.port, self.log());
-        }
-    }
-}
-
-/// Starts a server in this process, for limits that no option sets. Returns its port.
-pub fn serve(configuration: Configuration) -> u16 {
-    let node = Node::new(Configuration { port: 0, ..configuration });
-    NodeServer::start(node).expect("it starts").address.port()
-}
-
-/// Handles each connection to a new port in a thread, until this process ends. Returns the port.
-pub fn listen(handle: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = listener.local_addr().expect("an address").port();
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let handle = handle.clone();
-            thread::spawn(move || handle(stream));
-        }
-    });
-    port
-}
-
-/// Raises this process's soft limit of open files, which servers inherit, as `run_server.sh` does:
-/// with the usual 1,024 a server says at its start that it takes fewer connections.
-pub fn raise_descriptor_limit() {
-    static RAISED: OnceLock<()> = OnceLock::new();
-    RAISED.get_or_init(|| drop(rlimit::increase_nofile_limit(65_536)));
-}
-
 /// Sends a signal to a process. By the shell: the program `kill` is in a package that a base system
 /// lacks.
 pub fn signal(pid: u32, name: &str) {
@@ -286,7 +130,7 @@ pub fn signal(pid: u32, name: &str) {
     assert!(status.expect("a shell").success(), "kill -{name} {pid}");
     if name == "STOP" {
         // On a busy machine, its threads may go on until one of them has run with the signal.
-        poll("all threads have stopped", || has_stopped(pid).then_some(()));
+        wait_until("all threads have stopped", || has_stopped(pid));
     }
 }
 
@@ -314,131 +158,6 @@ impl Drop for Program {
     }
 }
 
-/// A raw TCP connection with time limits.
-#[derive(Debug)]
-pub struct Wire {
-    pub stream: TcpStream,
-}
-
-impl Wire {
-    pub fn connect(port: u16) -> Wire {
-        Wire::connect_to(&format!("127.0.0.1:{port}"))
-    }
-
-    fn connect_to(address: &str) -> Wire {
-        let stream = TcpStream::connect(address).expect("the server accepts");
-        stream.set_read_timeout(Some(SOON)).unwrap();
-        stream.set_write_timeout(Some(SOON)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Wire { stream }
-    }
-
-    pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.stream.write_all(bytes.as_ref()).expect("the server reads");
-    }
-
-    /// Reads exactly as many bytes as `expected` has and compares.
-    #[track_caller]
-    pub fn expect(&mut self, expected: impl AsRef<[u8]>) {
-        let expected = expected.as_ref();
-        let mut bytes = vec![0; expected.len()];
-        let mut len = 0;
-        while len < bytes.len() {
-            match self.read(&mut bytes[len..]) {
-                Ok(0) => break,
-                Ok(more) => len += more,
-                Err(error) => panic!("after '{}': {error}", bytes[..len].escape_ascii()),
-            }
-        }
-        if bytes[..len] != *expected {
-            let [got, expected] = [&bytes[..len], expected].map(|it| it.escape_ascii().to_string());
-            assert_eq!(got, expected);
-        }
-    }
-
-    /// Sends a request and compares the reply.
-    #[track_caller]
-    pub fn ask(&mut self, request: impl AsRef<[u8]>, expected: impl AsRef<[u8]>) {
-        self.send(request);
-        self.expect(expected);
-    }
-
-    /// Reads what is there, or waits for it, also after a signal.
-    fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
-        loop {
-            match self.stream.read(bytes) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
-    }
-
-    /// Reads a line, without its end, and nothing behind it.
-    pub fn line(&mut self) -> String {
-        let line = self.raw_line();
-        let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
-    }
-
-    fn raw_line(&mut self) -> Vec<u8> {
-        let (mut line, mut piece) = (Vec::new(), [0; 4 * 1024]);
-        while !line.ends_with(b"\n") {
-            let there = match self.stream.peek(&mut piece) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                there => there.expect("a line comes"),
-            };
-            let end = piece[..there].iter().position(|byte| *byte == b'\n');
-            let len =
-                self.read(&mut piece[..end.map_or(there, |end| end + 1)]).expect("it is there");
-            if len == 0 {
-                break;
-            }
-            line.extend_from_slice(&piece[..len]);
-        }
-        line
-    }
-
-    /// Reads until the last bytes are these.
-    pub fn read_until(&mut self, end: &[u8]) {
-        let (mut bytes, mut piece) = (Vec::new(), [0; 64 * 1024]);
-        while !bytes.ends_with(end) {
-            let len = self.read(&mut piece).expect("a reply");
-            assert!(len > 0, "closed");
-            bytes.extend_from_slice(&piece[..len]);
-        }
-    }
-
-    /// Reads until the server closes the connection.
-    pub fn rest(&mut self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        match self.stream.read_to_end(&mut bytes) {
-            Ok(_) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => bytes,
-            Err(error) => panic!("not closed after '{}': {error}", bytes.escape_ascii()),
-        }
-    }
-
-    /// Sends as much as the server takes, and returns all that it sends before it closes.
-    pub fn last_words(mut self, request: impl AsRef<[u8]>) -> String {
-        let _ = self.stream.write_all(request.as_ref());
-        String::from_utf8_lossy(&self.rest()).into_owned()
-    }
-
-    /// Says that nothing more will be sent.
-    pub fn finish(&mut self) {
-        self.stream.shutdown(std::net::Shutdown::Write).unwrap();
-    }
-}
-
-/// A request in RESP.
-pub use kvstore::client::encode as resp;
-
-/// Requests of words without spaces, with `; ` between them.
-pub fn request(line: &str) -> Vec<u8> {
-    let one = |line: &str| resp(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    line.split("; ").flat_map(one).collect()
-}
-
 /// Asks again and again until there is an answer, less often the longer it takes; fails after
 /// [`SOON`].
 #[track_caller]
@@ -460,9 +179,9 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     poll(what, || holds().then_some(()));
 }
 
-/// The seed of a random test: `SEED`, or 1.
-pub fn seed() -> u64 {
-    std::env::var("SEED").map_or(1, |seed| seed.parse().expect("a number"))
+/// The seed of a random test: `SEED`, or this one.
+pub fn seed_or(default: u64) -> u64 {
+    std::env::var("SEED").map_or(default, |seed| seed.parse().expect("SEED is a number"))
 }
 
 /// One of these, at random.
@@ -479,6 +198,19 @@ macro_rules! require {
     };
 }
 pub(crate) use require;
+
+/// A test for each program of others: its name, whether the program is there, and what drives it.
+macro_rules! programs {
+    ($($name:ident if $is_there:expr => $drive:expr;)*) => {$(
+        #[test]
+        #[ignore = "drives a program that a base system lacks"]
+        fn $name() {
+            require!($is_there);
+            $drive;
+        }
+    )*};
+}
+pub(crate) use programs;
 
 /// Whether a test can use a program. If not, says so where the test runner does not hide it; in CI
 /// a check that cannot run is a failure.
@@ -601,100 +333,4 @@ pub fn short(value: &impl Debug) -> String {
     let mut text = format!("{value:?}");
     text.truncate(300);
     text
-}
-
-/// A program at a terminal: what a person would see and type. Uses `script` (util-linux).
-#[derive(Debug)]
-pub struct Terminal {
-    program: Program,
-    keyboard: std::process::ChildStdin,
-    screen: Receiver<u8>,
-    /// Everything shown so far, with plain line ends.
-    pub shown: String,
-    /// How much was shown when the last line was typed.
-    typed_at: usize,
-}
-
-impl Terminal {
-    /// Starts a shell command at a terminal.
-    pub fn start(command: &str) -> Terminal {
-        // A shell without job control starts what is in the background with Ctrl-C ignored, `nohup`
-        // also with the end of the terminal, and a program inherits that.
-        let mut script = Command::new("env");
-        script.args(["--default-signal=HUP,INT,QUIT", "script", "-qfec", command, "/dev/null"]);
-        // `script` takes the shell of whoever runs the tests, which may be any or none.
-        script.env("SHELL", "/bin/sh").env("TERM", "dumb");
-        let mut child = script
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("script runs");
-        let keyboard = child.stdin.take().expect("piped");
-        let stdout = child.stdout.take().expect("piped");
-        let (sender, screen) = channel();
-        thread::spawn(move || {
-            BufReader::new(stdout)
-                .bytes()
-                .map_while(Result::ok)
-                .try_for_each(|byte| sender.send(byte))
-        });
-        Terminal { program: Program(child), keyboard, screen, shown: String::new(), typed_at: 0 }
-    }
-
-    /// Starts [`binary`] with these arguments at a terminal.
-    pub fn of_kvstore(arguments: &str) -> Terminal {
-        Terminal::start(&format!("{} {arguments}", quoted(binary().display())))
-    }
-
-    /// Types a line at the next prompt of `kvstore client`.
-    #[track_caller]
-    pub fn enter(&mut self, line: &str) {
-        self.wait_for("\n> ");
-        self.type_line(line);
-    }
-
-    /// Types a line.
-    pub fn type_line(&mut self, line: &str) {
-        self.typed_at = self.shown.len();
-        self.keyboard.write_all(format!("{line}\n").as_bytes()).expect("somebody reads");
-    }
-
-    /// Presses keys.
-    pub fn type_keys(&mut self, keys: &str) {
-        self.keyboard.write_all(keys.as_bytes()).expect("somebody reads");
-    }
-
-    /// Whether the program still runs.
-    pub fn is_running(&mut self) -> bool {
-        self.program.0.try_wait().expect("its state").is_none()
-    }
-
-    /// Waits until something was shown since the last line was typed, and it ends with `end`.
-    #[track_caller]
-    pub fn wait_for(&mut self, end: &str) {
-        let deadline = Instant::now() + SOON;
-        while !self.shown[self.typed_at..].ends_with(end) {
-            match self.screen.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(b'\r') => {}
-                Ok(byte) => self.shown.push(char::from(byte)),
-                Err(error) => panic!("never showed {end:?} ({error}): {:?}", self.shown),
-            }
-        }
-    }
-
-    /// The rest of what is shown, to the end of the program.
-    pub fn finish(mut self) -> String {
-        loop {
-            // A line of several commands may show nothing until the last one ends.
-            match self.screen.recv_timeout(3 * SOON) {
-                Ok(b'\r') => {}
-                Ok(byte) => self.shown.push(char::from(byte)),
-                Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => panic!("it does not end: {:?}", self.shown),
-            }
-        }
-        let _ = self.program.0.wait();
-        std::mem::take(&mut self.shown)
-    }
 }

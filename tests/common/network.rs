@@ -1,11 +1,6 @@
 //! Networks of a test's own: each machine is a network namespace, with cables that can be cut.
 
-use std::io::Write;
-use std::path::Path;
-use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use super::Server;
+use super::*;
 
 /// Machines that reach each other over a bridge. Clients come by a door to each, so that a machine
 /// that is cut off from the others can still be asked.

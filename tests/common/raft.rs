@@ -1,13 +1,8 @@
 //! Clusters with `--raft`.
 
+use super::*;
+use network::Network;
 use std::ops::{Index, IndexMut};
-use std::sync::Arc;
-
-use super::cluster::{Node, field, number, plain, wait_until};
-use super::disk::Tmpfs;
-use super::network::Network;
-use super::poll;
-use kvstore::client::{Client, SILENCE_TIMEOUT};
 
 /// An election timeout that lets a test go on soon, and is long enough for a busy machine.
 pub const QUICK: &str = "--election-timeout=300";
@@ -99,8 +94,7 @@ impl RaftCluster {
 
     /// The [`plain`] reply of any node that serves.
     pub fn reply(&self, command: &str) -> String {
-        let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
-        plain(self.client().request(&words).expect("a reply"))
+        plain(self.client().request(&byte_words(command)).expect("a reply"))
     }
 
     /// Stores a value, with retries while there is no leader.

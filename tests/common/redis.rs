@@ -1,11 +1,6 @@
 //! A real Redis, to compare with.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
-
-use super::cluster::free_port;
-use super::{Program, have};
+use super::*;
 
 /// Whether Redis's server and its client are installed.
 pub fn have_redis() -> bool {
@@ -17,7 +12,7 @@ pub fn have_redis() -> bool {
 pub struct Redis {
     pub port: u16,
     _program: Program,
-    _folder: tempfile::TempDir,
+    _folder: TempDir,
 }
 
 impl Redis {
@@ -34,7 +29,7 @@ impl Redis {
         command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]).args(options);
         command.args(["--port", &port.to_string()]).current_dir(folder.path());
         let program = Program(command.stdout(Stdio::null()).spawn().unwrap());
-        super::poll("Redis answers", || {
+        poll("Redis answers", || {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
             stream.write_all(b"PING\r\n").ok()?;
             let mut reply = [0; 7];

@@ -1,11 +1,7 @@
 //! The released version, for tests in which it runs beside this one.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::sync::OnceLock;
-
-use super::clients::limited;
-use super::{build, repository, run, skip, target_folder};
+use super::*;
+use std::process::Output;
 
 /// The commit that was released.
 const COMMIT: &str = "bb227d6a9086b2e20470e63935454136291e610a";
@@ -46,14 +42,14 @@ fn unpack(folder: &Path, sources: &Path) -> Result<(), String> {
             reason.trim()
         ));
     }
-    std::fs::create_dir_all(folder).expect("the target directory is writable");
+    fs::create_dir_all(folder).expect("the target directory is writable");
     let unpacked = tempfile::tempdir_in(folder).expect("a folder");
     // With the time of now (`-m`), so that cargo builds them.
     let unpack =
         run(Command::new("tar").args(["-x", "-m", "-C"]).arg(unpacked.path()), packed.stdout);
     assert_eq!(unpack.code, Some(0), "{}", unpack.stderr);
     // Another test program may have been quicker. Its sources are the same.
-    let _ = std::fs::rename(unpacked.path(), sources);
+    let _ = fs::rename(unpacked.path(), sources);
     Ok(())
 }
 

@@ -1,11 +1,6 @@
 //! A slow path to a server: a proxy that lets so many bytes through in a second.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
+use super::*;
 
 /// Bytes that the path takes at a time: a twentieth of a second, so that it flows.
 const PIECES: u64 = 20;
@@ -28,9 +23,7 @@ impl SlowPath {
                 if is_over.load(Ordering::SeqCst) {
                     return;
                 }
-                let Ok(server) = TcpStream::connect(("127.0.0.1", target)) else {
-                    continue;
-                };
+                let Ok(server) = TcpStream::connect(("127.0.0.1", target)) else { continue };
                 let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
                 thread::spawn(move || carry(client, server, Some(bytes_a_second)));
                 thread::spawn(move || carry(back.0, back.1, None));

@@ -9,9 +9,7 @@
 //! DEL name; SELECT 99   -> :1; -ERR DB index …
 //! ```
 
-use std::io::Read;
-
-use super::{Wire, resp};
+use super::*;
 
 /// The words of a line. A word in single quotes may be empty or contain spaces.
 pub fn words(line: &str) -> Vec<&str> {
@@ -21,6 +19,16 @@ pub fn words(line: &str) -> Vec<&str> {
         false => str::split(part, ' ').filter(|word| !word.is_empty()).collect(),
     };
     parts.flat_map(split).collect()
+}
+
+/// The [`words`] of a line, as a [`Client`] takes them.
+pub fn byte_words(line: &str) -> Vec<&[u8]> {
+    words(line).into_iter().map(str::as_bytes).collect()
+}
+
+/// Requests in RESP, from their [`words`] with `; ` between them.
+pub fn request(requests: &str) -> Vec<u8> {
+    requests.split("; ").flat_map(|line| resp(&byte_words(line))).collect()
 }
 
 /// The left and the right side of each line of a transcript.
@@ -65,8 +73,7 @@ impl Wire {
 
     /// Sends the left side of a step, and returns the reply to each request.
     pub fn pipeline(&mut self, requests: &str) -> Vec<String> {
-        let encode = |line| resp(&words(line).into_iter().map(str::as_bytes).collect::<Vec<_>>());
-        self.send(requests.split("; ").flat_map(encode).collect::<Vec<u8>>());
+        self.send(request(requests));
         requests.split("; ").map(|_| self.reply()).collect()
     }
 
@@ -110,9 +117,10 @@ impl Wire {
         self.expect([value.as_ref(), b"\r\n"].concat());
     }
 
-    /// The value of a field of `INFO`.
+    /// The value of a field of `INFO`. With `section field`, only that section is asked for.
     pub fn info(&mut self, field: &str) -> String {
-        let info = self.call(&[b"INFO"]);
+        let (section, field) = field.split_once(' ').unwrap_or(("", field));
+        let info = self.query(&format!("INFO {section}"));
         let value = info.split(r"\r\n").find_map(|it| it.strip_prefix(field)?.strip_prefix(':'));
         value.unwrap_or_else(|| panic!("no {field} in {info}")).into()
     }

@@ -1,11 +1,6 @@
 //! Many connections: idle ones cost little and hold nobody up.
 
-use crate::common;
-
-use common::measure::{median, one_of_three};
-use common::{Server, Wire, resp};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use crate::common::*;
 
 /// Requests answered per second, one at a time, by a few connections in turn.
 fn throughput(server: &Server) -> f64 {
@@ -24,14 +19,14 @@ fn throughput(server: &Server) -> f64 {
 fn idle_connections_are_held_while_others_are_served(count: usize) {
     let wanted = count as u64 + 200;
     if rlimit::increase_nofile_limit(wanted).unwrap_or(0) < wanted {
-        return common::skip(&format!("this machine does not allow {wanted} open files"));
+        return skip(&format!("this machine does not allow {wanted} open files"));
     }
     let (empty, crowded) =
         (Server::start(&[]), Server::start(&["--max-connections", &(count + 10).to_string()]));
     for server in [&empty, &crowded] {
         server.connect().set("k", "v");
     }
-    let resident = |server: &Server| common::resident_bytes(server.pid());
+    let resident = |server: &Server| resident_bytes(server.pid());
     let before = resident(&crowded);
     let mut idle: Vec<Wire> = (0..count).map(|_| crowded.connect()).collect();
     idle.iter_mut().for_each(|wire| wire.ask("PING\n", "PONG\n"));
@@ -61,17 +56,17 @@ fn ten_thousand_idle_connections_are_held_while_others_are_served() {
 /// `std` alone lets 128 connections wait. The others would try again after a second.
 #[test]
 fn clients_that_come_at_once_wait_in_the_queue_of_the_system() {
-    let longest = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
+    let longest = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
     if longest.trim().parse().unwrap_or(0) < 400 {
-        return common::skip("net.core.somaxconn is below 400, or unknown");
+        return skip("net.core.somaxconn is below 400, or unknown");
     }
     let server = Server::start(&[]);
     let address = server.address().parse().expect("an address");
-    common::signal(server.pid(), "STOP");
+    signal(server.pid(), "STOP");
     let timeout = Duration::from_secs(5);
     let connected: Vec<_> =
         (0..400).map(|_| TcpStream::connect_timeout(&address, timeout)).collect();
-    common::signal(server.pid(), "CONT");
+    signal(server.pid(), "CONT");
     for stream in connected {
         Wire { stream: stream.expect("the queue has room") }.ask("PING\n", "PONG\n");
     }

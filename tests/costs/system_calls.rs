@@ -1,9 +1,6 @@
 //! What the server asks of the kernel: one write for all requests of a read, nothing while idle.
 
-use std::process::Command;
-use std::time::Duration;
-
-use crate::common::{Server, binary, have, request, require, wait_until};
+use crate::common::*;
 
 /// A server whose socket reads and writes are traced into a file, one line each.
 struct Traced {
@@ -23,7 +20,7 @@ impl Traced {
 
     /// How often the server made this call.
     fn count(&self, call: &str) -> usize {
-        let trace = std::fs::read_to_string(self.file.path()).expect("a trace");
+        let trace = fs::read_to_string(self.file.path()).expect("a trace");
         let is_call = |it: &&str| it.contains(&format!(" {call}(")) && !it.contains("resumed");
         trace.lines().filter(is_call).count()
     }
@@ -57,7 +54,7 @@ fn an_idle_connection_costs_no_system_calls() {
     let traced = Traced::start();
     let mut wire = traced.server.connect();
     wire.ask("PING\n", "PONG\n");
-    std::thread::sleep(Duration::from_millis(500)); // What is measured is that nothing happens.
+    thread::sleep(Duration::from_millis(500)); // What is measured is that nothing happens.
     let reads = traced.count("recvfrom");
     // A thread reads once, polls at most 16 times and blocks in one more read: before the request
     // and after it.

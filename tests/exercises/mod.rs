@@ -1,9 +1,6 @@
 //! Judges programs whose verdict is known.
 
-use std::process::Command;
-use std::{fs, thread};
-
-use crate::common::{binary, repository, run};
+use crate::common::*;
 
 /// For each step, a part of what the judge prints.
 type Verdicts = [&'static str; 11];

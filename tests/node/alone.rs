@@ -1,8 +1,7 @@
 //! One node alone executes what depends on the old value: counters, conditions, transactions. From
 //! the moment it has a peer it refuses them, and says why.
 
-use crate::common::cluster::{free_port, row, start, wait_for, wait_for_value};
-use crate::common::{Server, Wire, assert_like, steps};
+use crate::common::*;
 
 /// Commands that depend on the old value, and their replies in this order on an empty node.
 const COMMANDS: &str = "
@@ -45,9 +44,9 @@ fn a_node_counts_until_it_has_a_peer_and_then_says_why_not() {
     wire.check("WATCH b; MULTI; INCR b -> +OK; +OK; +QUEUED");
     assert!(!first.log().contains("--raft"), "{}", first.log());
 
-    let second = start(&[], &[&first]);
+    let second = Node::memory().peer(first.port).start();
     wire.check("EXEC -> -EXECABORT Transaction discarded: a node with peers…");
-    for (node, other) in [(&first, &second), (&second, &first)] {
+    for (node, other) in [(&first, &*second), (&second, &first)] {
         wait_for(node, other.port, "live");
         expect_refusals(&mut node.connect(), other.port);
         assert_like(row(node, other.port).unwrap(), "… needs_raft=counters,locks,watch…");
@@ -69,10 +68,7 @@ fn a_node_that_was_started_with_a_peer_does_not_count() {
 /// The default pipelines of several libraries.
 #[test]
 fn nodes_with_peers_execute_plain_transactions_and_replicate_them() {
-    let first = start(&["--enable-fault-injection"], &[]);
-    let second = start(&[], &[&first]);
-    wait_for(&first, second.port, "live");
-    wait_for(&second, first.port, "live");
+    let [first, second] = linked([Node::memory().with(&[FAULTS]), Node::memory()]);
     let mut wire = first.connect();
     wire.check("MULTI; SET a 1; GET a -> +OK; +QUEUED; +QUEUED");
     wire.check("MSET b 2 c 3 d 4; DEL b none; EXPIRE c 100 -> +QUEUED; +QUEUED; +QUEUED");
@@ -82,7 +78,7 @@ fn nodes_with_peers_execute_plain_transactions_and_replicate_them() {
     wire.check("PARTITION * -> +OK");
     second.connect().set("there", "1");
     // Of two writes in one millisecond, that of the larger run id would win.
-    std::thread::sleep(std::time::Duration::from_millis(2));
+    thread::sleep(Duration::from_millis(2));
     wire.check("MULTI; DEL there; EXEC; HEAL -> +OK; +QUEUED; [:0]; +OK");
     wait_for_value(&second, "there", None);
     wire.check("MULTI; FLUSHALL; EXEC -> +OK; +QUEUED; [+OK]");

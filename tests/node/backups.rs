@@ -1,20 +1,10 @@
 //! A backup restores what was exported, in whatever way it was kept, or says why not.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Read, Write};
-use std::process::{Child, Stdio};
-
+use crate::common::*;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-
-use kvstore::client::{Client, Response};
-
-use crate::common::clients::redis_cli;
-use crate::common::disk::with_little_disk;
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{Output, Server, Terminal, Wire, assert_like, have, kvstore, require, resp};
-use crate::common::{run, run_kvstore, spawn, wait_until};
+use std::collections::BTreeMap;
+use std::fs::File;
 
 /// The values of several databases, by database and key.
 type Data = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
@@ -29,7 +19,7 @@ fn export(port: u16, with_messages: bool) -> Vec<u8> {
     let mut export = kvstore(format!("export 127.0.0.1 {port}"));
     export.stdout(append()).stderr(if with_messages { append() } else { Stdio::null() });
     assert!(export.status().unwrap().success());
-    std::fs::read(file.path()).unwrap()
+    fs::read(file.path()).unwrap()
 }
 
 /// An export of more than a pipe holds. It has begun, and blocks until the rest is read.
@@ -187,17 +177,12 @@ fn an_export_asks_for_values_and_their_expiry_together() {
 
 #[test]
 fn an_export_saves_what_a_node_with_a_failing_disk_shows_and_names_the_rest() {
-    let raft = &["--raft", "--election-timeout", "300"][..];
+    let behind = "…It lacks the last 1 entries of the log, because the disk of this node…";
     for (options, stale, rest) in [
         (&[][..], "", "…It lacks 1 keys, 'key3': read-only: …"),
-        (
-            raft,
-            "--stale",
-            "…It lacks the last 1 entries of the log, because the disk of this node…",
-        ),
+        (&["--raft", QUICK], "--stale", behind),
     ] {
-        let directory = tempfile::tempdir().unwrap();
-        let server = with_little_disk(directory.path(), &[], options);
+        let server = Node::little_disk().with(options).start();
         // So long that a snapshot of all does not fit either.
         let (mut wire, value) = (server.connect(), "v".repeat(10_000));
         (0..3).for_each(|number| wire.set(format!("key{number}"), &value));
@@ -264,18 +249,16 @@ fn keys_of_a_database_that_the_target_lacks_are_named() {
 /// A restart loses the restored keys of a server in memory, and none of a server with a disk.
 #[test]
 fn a_restore_says_that_a_restart_has_lost_its_first_keys() {
-    let (folder, old) = (tempfile::tempdir().unwrap(), Server::start(&[]));
-    let on_disk = ["--data-dir", folder.path().to_str().unwrap()];
+    let old = Server::start(&[]);
     fill(&old, &numbered(300, b"it"));
     let backup = export(old.port, false);
     let (first, rest) = backup.split_at(backup.len() / 2);
-    for (options, code) in [(&[][..], 1), (&on_disk, 0)] {
-        let mut new = Server::start(options);
+    for (new, code) in [(Node::memory(), 1), (Node::disk(), 0)] {
+        let mut new = new.start();
         let mut restore = spawn(&mut kvstore(format!("client localhost {}", new.port)));
         restore.stdin.as_mut().unwrap().write_all(first).unwrap();
         wait_until("it has begun", || !found(new.port).is_empty());
-        new.kill();
-        let _again = Server::start_on(new.port, options, &[]);
+        new.restart();
         restore.stdin.take().unwrap().write_all(rest).unwrap();
         let output = Output::of(restore);
         output.expect(code, "…", "…");

@@ -1,15 +1,7 @@
 //! The client when connections break: fail-over, reads repeated, writes never.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-
-use kvstore::client::{Client, Response, SILENCE_TIMEOUT};
+use crate::common::*;
 use kvstore::error::{Error, Result};
-
-use crate::common::{Output, Server, assert_like, kvstore, lines_of, listen, spawn, wait_until};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -35,7 +27,7 @@ fn fake(answer: impl Fn(TcpStream) + Clone + Send + 'static) -> String {
 }
 
 fn silent_server() -> String {
-    fake(|mut stream| drop(stream.read_to_end(&mut Vec::new())))
+    fake(silent)
 }
 
 /// A server that closes the connection instead of its first reply, and its count of requests.
@@ -194,7 +186,7 @@ fn a_slow_reply_does_not_time_out() {
     let address = fake(|mut stream| {
         for byte in b"$10\r\n0123456789\r\n" {
             // What is tested: pauses that are shorter than the time limit.
-            std::thread::sleep(SHORT / 5);
+            thread::sleep(SHORT / 5);
             stream.write_all(&[*byte]).unwrap();
         }
     });

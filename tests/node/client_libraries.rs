@@ -2,47 +2,29 @@
 //! `.ci/run` installs them; what is missing is skipped, and said. Their programs are in
 //! `tests/clients`.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use crate::common::*;
 
-use crate::common::clients::{PHPREDIS, drive, drive_with, have_client, have_library, have_module};
-use crate::common::clients::{limited, node, python, run_with_libraries, script};
-use crate::common::cluster::{start, wait_for};
-use crate::common::{Server, clients_folder, have, listen, require, run, skip};
-
-/// A test for each library: whether it is there, and the program that drives it.
-macro_rules! libraries {
-    ($($name:ident: $is_there:expr, $program:expr, $script:expr;)*) => {
-        $(
-            #[test]
-            #[ignore = "drives a program that a base system lacks"]
-            fn $name() {
-                if $is_there {
-                    drive(&[PathBuf::from($program).as_ref(), script($script).as_ref()]);
-                }
-            }
-        )*
-    };
+/// Drives a library with a script of `tests/clients`.
+fn drive_script(program: impl AsRef<std::ffi::OsStr>, name: &str) {
+    drive(&[program.as_ref(), script(name).as_ref()]);
 }
 
 const RUBY: [&str; 4] = ["ruby", "-rredis", "-e", "1"];
 const PREDIS: [&str; 3] = ["php", "-r", "require 'Predis/Autoloader.php';"];
 
-libraries! {
-    redis_py: have_module("redis"), python(), "redis_py.py";
-    valkey_glide: have_module("glide_sync"), python(), "valkey_glide.py";
-    node_redis: have_client("node_modules/redis"), node(), "node_redis.mjs";
-    ioredis: have_client("node_modules/ioredis"), node(), "ioredis.mjs";
-    phpredis: have_library(&PHPREDIS, "php-redis"), "php", "phpredis.php";
-    predis: have_library(&PREDIS, "php-predis"), "php", "predis.php";
-    perl: have_library(&["perl", "-MRedis", "-e", "1"], "libredis-perl"), "perl", "redis_pm.pl";
-    ruby: have_library(&RUBY, "ruby-redis"), "ruby", "redis_rb.rb";
+programs! {
+    redis_py if have_module("redis") => drive_script(python(), "redis_py.py");
+    valkey_glide if have_module("glide_sync") => drive_script(python(), "valkey_glide.py");
+    node_redis if have_client("node_modules/redis") => drive_script(node(), "node_redis.mjs");
+    ioredis if have_client("node_modules/ioredis") => drive_script(node(), "ioredis.mjs");
+    phpredis if have_library(&PHPREDIS, "php-redis") => drive_script("php", "phpredis.php");
+    predis if have_library(&PREDIS, "php-predis") => drive_script("php", "predis.php");
+    perl if have_library(&["perl", "-MRedis", "-e", "1"], "libredis-perl") =>
+        drive_script("perl", "redis_pm.pl");
+    ruby if have_library(&RUBY, "ruby-redis") => drive_script("ruby", "redis_rb.rb");
     // A line of the original project's kind for each command, each on a connection of its own.
-    the_original_client: have("javac", "default-jdk-headless"), "java", "OriginalClient.java";
+    the_original_client if have("javac", "default-jdk-headless") =>
+        drive_script("java", "OriginalClient.java");
 }
 
 #[test]
@@ -124,9 +106,7 @@ fn for_each_library(test: impl Fn(&str, &dyn Fn(u16, &str) -> String)) {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn a_refused_transaction_is_an_error_and_stores_nothing() {
-    let (first, full) = (Server::start(&[]), Server::start(&["--max-memory", "1MiB"]));
-    let second = start(&[], &[&first]);
-    wait_for(&first, second.port, "live");
+    let ([first, _second], full) = (in_memory(&[]), Server::start(&["--max-memory", "1MiB"]));
     full.fill_memory();
     for_each_library(|library, write| {
         assert_eq!(write(first.port, "transaction"), "OK\n", "{library}");

@@ -1,13 +1,9 @@
 //! Redis's own tools and the `redis` crate, against a server of its own each, with and without a
 //! password.
 
+use crate::common::*;
 use kvstore::command::TABLE;
 use redis::{RedisResult, Value};
-
-use crate::common::clients::{PASSWORD, limited, redis_cli, script, server_with_password};
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{Program, SOON, Server, Wire, assert_like, have, lines_of, request, require};
-use crate::common::{run, spawn, wait_until, words};
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
@@ -74,7 +70,7 @@ fn redis_cli_stat_shows_a_line_per_interval() {
     let server = Server::start(&[]);
     server.connect().check("MSET a 1 b 2 -> +OK");
     // Without a terminal it would collect its lines before it prints them: stdbuf.
-    let mut stat = std::process::Command::new("stdbuf");
+    let mut stat = Command::new("stdbuf");
     stat.args(["-oL", "redis-cli", "--stat", "-i", "0.1", "-p", &server.port.to_string()]);
     let mut stat = Program(spawn(&mut stat));
     // Keys, memory, clients and blocked clients. At first, the client above may still count.

@@ -1,16 +1,8 @@
 //! Damaged, missing and foreign files, full disks, and who may read a data directory: real server
 //! processes.
 
-use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use tempfile::TempDir;
-
-use crate::common::disk::{Tmpfs, contents, expect_refusal, refused, start};
-use crate::common::{MIB, Program, Server, assert_like, binary, cluster, have, http, kvstore};
-use crate::common::{require, run, wait_until};
+use crate::common::*;
+use disk::{contents, expect_refusal, refused, start};
 
 /// Stores 50 keys, one frame each, and kills the server.
 fn store(directory: &Path) {
@@ -137,7 +129,7 @@ fn in_a_cluster_the_advice_is_an_empty_directory() {
     let mut server = start(directory, &["--fsync", "always", "--peer", &seed]);
     // Two frames: damage to the last one looks like a torn write.
     server.connect().check("SET first a -> +OK \n SET second b -> +OK");
-    cluster::wait_for_value(&other, "second", Some("b"));
+    wait_for_value(&other, "second", Some("b"));
     let (node, id) = (directory.join("node"), server.connect().info("node_id"));
     wait_until("the member is stored", || fs::read_to_string(&node).unwrap().contains("member"));
     server.kill();
@@ -154,8 +146,7 @@ fn in_a_cluster_the_advice_is_an_empty_directory() {
         expect_refusal(directory, options, "the file node cannot be used…an empty one");
     }
     // The advice works.
-    let empty = TempDir::new().unwrap();
-    cluster::wait_for_value(&start(empty.path(), &["--peer", &seed]), "second", Some("b"));
+    wait_for_value(&Node::disk().peer(other.port).start(), "second", Some("b"));
 }
 
 #[test]
@@ -247,13 +238,12 @@ fn a_start_on_a_full_disk_serves_reads_and_heals_when_there_is_room() {
 /// the end.
 fn small_disk(size: u32, live: usize, mib: usize) {
     let Some(disk) = Tmpfs::mount(size) else { return };
-    let data = disk.path().join("data");
-    let mut server = start(&data, &["--fsync", "never"]);
+    let mut server = Node::disk().on_tmpfs(Some(disk)).with(&["--fsync=never"]).start();
     let key = |number| format!("key{}", number % live);
     let value = |number| format!("{number}:{}", "x".repeat(MIB));
     (0..mib).for_each(|number| put_when_writable(&server, &key(number), &value(number)));
-    server.kill();
-    let server = start(&data, &[]);
+    server.options.clear();
+    server.restart();
     (mib - live..mib).for_each(|number| server.connect().expect_value(key(number), value(number)));
 }
 
@@ -293,15 +283,13 @@ fn a_server_changes_nothing_in_a_directory_that_is_not_its_own_any_more() {
 
 #[test]
 fn a_directory_that_comes_back_takes_writes_again() {
-    let folder = TempDir::new().unwrap();
-    let (path, moved) = (folder.path().join("data"), folder.path().join("moved"));
-    let server = start(&path, &[]);
+    let server = Node::disk().start();
+    let (path, moved) = (server.directory(), server.directory().with_file_name("moved"));
     fs::rename(&path, &moved).unwrap();
     server.wait_for_log("was moved, removed or replaced");
     fs::rename(&moved, &path).unwrap();
     put_when_writable(&server, "k", "v");
-    drop(server);
-    start(&path, &[]).connect().expect_value("k", "v");
+    server.start().connect().expect_value("k", "v");
 }
 
 /// A job that cleans up `*.log` may do that.
@@ -310,17 +298,15 @@ fn a_log_that_is_removed_or_emptied_under_a_server_is_written_again() {
     let changes: [fn(PathBuf) -> _; 2] = [fs::remove_file, |path| fs::write(path, "")];
     for (options, ending) in [(&[][..], ".log"), (&["--raft"], ".raftlog")] {
         for change in changes {
-            let folder = TempDir::new().unwrap();
-            let mut server = start(folder.path(), options);
+            let server = Node::disk().with(options).start();
             server.connect().set("k", "v");
-            change(file(folder.path(), ending)).unwrap();
+            change(file(&server.directory(), ending)).unwrap();
             // Puts bytes where the emptied log ended, so that it has its length again. The server
             // may have noticed the change before.
             wait_until("it accepts writes", || server.connect().query("SET more v") == "+OK");
             server.wait_for_log("writes are accepted");
             server.connect().set("last", "v");
-            server.kill();
-            start(folder.path(), options).connect().check("MGET k more last -> ['v', 'v', 'v']");
+            server.start().connect().check("MGET k more last -> ['v', 'v', 'v']");
         }
     }
 }
@@ -328,8 +314,7 @@ fn a_log_that_is_removed_or_emptied_under_a_server_is_written_again() {
 #[test]
 fn a_disk_that_does_not_answer_makes_the_node_not_ready() {
     require!(have("strace", "strace"));
-    let folder = TempDir::new().unwrap();
-    let server = start(folder.path(), &[]);
+    let server = Node::disk().start();
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync"]);
     strace.args(["-e", "inject=fdatasync:delay_enter=8000000", "-p", &server.pid().to_string()]);
@@ -342,5 +327,5 @@ fn a_disk_that_does_not_answer_makes_the_node_not_ready() {
     server.wait_for_log("the disk does not answer");
     // Without its tracer, the server goes on at once.
     drop(strace);
-    wait_until("it is ready", || http::get(&server, "/readyz").status == 200);
+    wait_until_ready(&server);
 }

@@ -1,8 +1,6 @@
 //! Databases 1 to 15, as programs of Redis use them.
 
-use crate::common::cluster::two_with_keys;
-use crate::common::raft::RaftCluster;
-use crate::common::{Server, assert_like, http, wait_until};
+use crate::common::*;
 
 #[test]
 fn each_database_lists_counts_and_empties_its_own_keys() {
@@ -46,9 +44,8 @@ fn transactions_and_locks_stay_in_their_database() {
 
 #[test]
 fn both_replication_modes_carry_all_databases() {
-    let raft = RaftCluster::start(2, &[]);
-    let [first, second] = two_with_keys(0);
-    for (one, other) in [(raft.nodes[0].server(), raft.nodes[1].server()), (&first, &second)] {
+    let (raft, [first, second]) = (RaftCluster::start(2, &[]), in_memory(&[]));
+    for (one, other) in [(&raft[0], &raft[1]), (&first, &second)] {
         let (mut one, mut other) = (one.connect(), other.connect());
         one.check("SELECT 2; MSET a 1 b 2 -> +OK; +OK");
         other.check("SELECT 2 -> +OK");

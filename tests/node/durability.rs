@@ -1,22 +1,12 @@
 //! What is acknowledged survives: real server processes, killed, started again, on disks that fill
 //! up.
 
-use std::collections::HashMap;
-use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
-
+use crate::common::*;
+use disk::{expect_refusal, refused, start};
 use kvstore::command::operation::Operation;
-use kvstore::config::{Configuration, FsyncPolicy, Limits};
-use kvstore::node::{Batch, Node};
-use kvstore::random::Random;
-use tempfile::TempDir;
-
-use crate::common::disk::{Tmpfs, expect_refusal, refused, start, with_file_limit};
-use crate::common::{MIB, SOON, Server, Wire, assert_like, is_like, request, wait_until};
+use kvstore::config::FsyncPolicy;
+use kvstore::node::Batch;
+use std::collections::HashMap;
 
 // ---- What is kept, and what is reported ----
 
@@ -39,8 +29,7 @@ fn data_survives_kill_9_and_a_restart() {
 
 #[test]
 fn an_expiry_update_does_not_write_the_value_again_and_survives_kill_9() {
-    let (directory, value) = (TempDir::new().unwrap(), "v".repeat(50_000));
-    let mut server = start(directory.path(), &[]);
+    let (mut server, value) = (Node::disk().start(), "v".repeat(50_000));
     let mut wire = server.connect();
     wire.set("session", &value);
     let before = wire.number("aof_current_size");
@@ -51,17 +40,15 @@ fn an_expiry_update_does_not_write_the_value_again_and_survives_kill_9() {
     assert!(grown < 50_000, "{grown} bytes for 400 updates");
     server.kill();
     thread::sleep(Duration::from_secs(1)); // The first expiry passes while no server runs.
-    let server = start(directory.path(), &[]);
-    server.connect().check(&format!("GET session; PERSIST session -> '{value}'; :1"));
+    server.start().connect().check(&format!("GET session; PERSIST session -> '{value}'; :1"));
 }
 
 #[test]
 fn info_and_config_describe_the_log() {
-    let directory = TempDir::new().unwrap();
-    let (server, in_memory) = (start(directory.path(), &["--fsync", "always"]), Server::start(&[]));
+    let (server, in_memory) = (Node::disk().with(&["--fsync=always"]).start(), Server::start(&[]));
     let mut wire = server.connect();
     wire.set("k", "v");
-    let log = fs::metadata(directory.path().join("0000000001.log")).unwrap();
+    let log = fs::metadata(server.directory().join("0000000001.log")).unwrap();
     for (name, value) in [
         ("aof_enabled", "1"),
         ("aof_last_write_status", "ok"),
@@ -81,26 +68,18 @@ fn info_and_config_describe_the_log() {
 
 #[test]
 fn everysec_syncs_within_a_second_or_so() {
-    let directory = TempDir::new().unwrap();
-    let server = start(directory.path(), &[]);
+    let server = Node::disk().start();
     let mut wire = server.connect();
     wire.set("k", "v");
     wait_until("an fsync", || wire.number("log_unsynced") == 0);
     assert_eq!(wire.number("log_fsyncs"), 1);
 }
 
-/// A node in this process, without a server.
-fn open(directory: &TempDir, configuration: Configuration) -> Node {
-    let data_dir = Some(directory.path().into());
-    let node = Node::open(Configuration { data_dir, ..configuration }).unwrap();
-    node.serving.open();
-    node
-}
-
 #[test]
 fn a_read_waits_for_the_write_it_shows_and_for_no_other() {
     let (directory, fsync) = (TempDir::new().unwrap(), FsyncPolicy::Always);
-    let node = open(&directory, Configuration { fsync, ..Configuration::default() });
+    let node = open_node(directory.path(), Configuration { fsync, ..Configuration::default() });
+    node.serving.open();
     let is_written = || {
         let log = fs::read(directory.path().join("0000000001.log")).unwrap();
         log.windows(6).any(|bytes| bytes == b"secret")
@@ -120,7 +99,8 @@ fn a_read_waits_for_the_write_it_shows_and_for_no_other() {
 fn a_request_of_many_writes_is_written_out_while_it_is_executed() {
     let directory = TempDir::new().unwrap();
     let limits = Limits { log_buffer_bytes_max: 10_000, ..Limits::default() };
-    let node = open(&directory, Configuration { limits, ..Configuration::default() });
+    let node = open_node(directory.path(), Configuration { limits, ..Configuration::default() });
+    node.serving.open();
     let value = [b'v'; 1_000];
     let puts = [Operation::put(b"key", &value); 100];
     node.operate_all(&puts, false, &mut Batch::default()).unwrap();
@@ -131,13 +111,11 @@ fn a_request_of_many_writes_is_written_out_while_it_is_executed() {
 
 #[test]
 fn a_second_server_on_the_same_directory_is_refused() {
-    let directory = TempDir::new().unwrap();
-    let mut first = start(directory.path(), &[]);
+    let first = Node::disk().start();
     first.connect().set("k", "v");
-    expect_refusal(directory.path(), &[], "used by another server");
-    first.kill();
+    expect_refusal(&first.directory(), &[], "used by another server");
     // The lock ends with the process.
-    start(directory.path(), &[]).connect().ask("GET k\n", "v\n");
+    first.start().connect().ask("GET k\n", "v\n");
 }
 
 #[test]
@@ -284,10 +262,9 @@ fn check(server: &Server, client: u64, knowledge: &Knowledge) {
 
 /// Starts, loads, kills at a random moment, and checks, again and again.
 fn kill_under_load(policy: &str, rounds: u64, longest_ms: u64) {
-    let directory = TempDir::new().unwrap();
     let mut knowledge: Vec<Knowledge> = (0..CLIENTS).map(|_| Knowledge::default()).collect();
     let mut random = Random(u64::from(std::process::id()));
-    let mut server = start(directory.path(), &["--fsync", policy]);
+    let mut server = Node::disk().with(&["--fsync", policy]).start();
     for round in 0..rounds {
         // Long values make the log long, so that compaction is killed as well.
         let padding = &"x".repeat(if round % 2 == 0 { 20 } else { 8_000 });
@@ -302,7 +279,7 @@ fn kill_under_load(policy: &str, rounds: u64, longest_ms: u64) {
             server.kill();
         });
         seen.into_iter().for_each(|(client, number)| knowledge[client as usize].has_seen(number));
-        server = start(directory.path(), &["--fsync", policy]);
+        server.restart();
         (0..).zip(&knowledge).for_each(|(client, knowledge)| check(&server, client, knowledge));
     }
     assert!(knowledge.iter().any(|it| !it.known.is_empty()), "nothing was acknowledged");
@@ -330,8 +307,7 @@ fn a_log_that_cannot_grow_makes_read_only_and_heals_by_itself() {
     const READS: [&str; 4] =
         ["[…, nil]", "-…(outcome unknown)", "-…whether this key is stored)", "-…(read it again)"];
     for policy in ["always", "everysec"] {
-        let directory = TempDir::new().unwrap();
-        let mut server = with_file_limit(directory.path(), 1024, &["--fsync", policy]);
+        let mut server = Node::disk().with_file_limit(1024).with(&["--fsync", policy]).start();
         let (mut wire, value) = (server.connect(), "v".repeat(10_000));
         // What each key may hold: the last acknowledged write, or a later one of unknown outcome.
         let mut possible: HashMap<u64, Vec<u64>> = HashMap::new();
@@ -357,8 +333,8 @@ fn a_log_that_cannot_grow_makes_read_only_and_heals_by_itself() {
             }
             first += 6;
         }
-        server.kill();
-        let server = start(directory.path(), &[]);
+        server.options.clear();
+        let server = server.run_by(kvstore("")).start();
         for (key, values) in possible {
             let reply = server.connect().call_line(format!("GET key{key}"));
             assert!(values.contains(&number_in(&reply).unwrap()), "{values:?}: {reply:.99}");
@@ -408,16 +384,14 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_when_there_is_space() {
 #[test]
 fn deletes_make_room_on_a_disk_that_the_data_has_filled() {
     let Some(disk) = Tmpfs::mount(96) else { return };
-    let data = disk.path().join("data");
-    let mut server = start(&data, &[]);
+    let server = Node::disk().on_tmpfs(Some(disk)).start();
     let mut wire = server.connect();
     let (stored, _) = fill(&mut wire, MIB);
     server.wait_for_log("of room in the data directory");
     let keys: String = (10..=stored).map(|key| format!(" key{key}")).collect();
     wait_until("it deletes", || !wire.call_line(format!("DEL{keys}")).starts_with("ERROR"));
     server.connect().set("key0", vec![b'v'; MIB]);
-    server.kill();
-    start(&data, &[]).connect().check("DBSIZE -> :10");
+    server.start().connect().check("DBSIZE -> :10");
 }
 
 // ---- Compaction while clients write ----
@@ -431,8 +405,7 @@ fn disk_bytes(directory: &Path) -> u64 {
 /// `clients` write so many values each, of about 20 KB, over and over the same keys.
 fn compaction_under_load(clients: u64, writes: u64) {
     const KEYS: u64 = 20;
-    let directory = TempDir::new().unwrap();
-    let mut server = start(directory.path(), &["--fsync", "never"]);
+    let mut server = Node::disk().with(&["--fsync=never"]).start();
     let value = |number| format!("{number}:{}", "x".repeat(20_000));
     thread::scope(|scope| {
         for client in 0..clients {
@@ -445,10 +418,10 @@ fn compaction_under_load(clients: u64, writes: u64) {
     // The last compaction may end after the last write.
     let most = 3 * clients * KEYS * 20_100 + (128 << 20);
     wait_until("the log is compacted", || {
-        disk_bytes(directory.path()) <= most && server.connect().number("aof_rewrites") > 0
+        disk_bytes(&server.directory()) <= most && server.connect().number("aof_rewrites") > 0
     });
-    server.kill();
-    let server = start(directory.path(), &[]);
+    server.options.clear();
+    server.restart();
     for client in 0..clients {
         let mut wire = server.connect();
         for last in writes - KEYS..writes {

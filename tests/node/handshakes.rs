@@ -1,7 +1,7 @@
 //! What clients say before and around their work, reply by reply: `HELLO`, `AUTH`, `RESET`,
 //! `MULTI`.
 
-use crate::common::{MIB, Server, assert_like, request, resident_bytes};
+use crate::common::*;
 
 /// The reply to `HELLO 3`: a map of four texts, two numbers and an empty list.
 const HELLO: &str = "{'server', '…', 'version', '…', 'proto', :3, 'id', :…, 'mode', '…', 'role', \
@@ -12,8 +12,7 @@ const ABORTED: &str = "-EXECABORT Transaction discarded because of previous erro
 
 #[test]
 fn a_handshake_reply_by_reply() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     wire.check(&format!(
         "CLIENT SETINFO LIB-NAME x; CLIENT GETNAME           -> +OK; nil
          HELLO 3 AUTH default any SETNAME me; CLIENT GETNAME -> {HELLO}; 'me'
@@ -51,8 +50,7 @@ fn a_handshake_with_a_password() {
 
 #[test]
 fn a_client_that_wants_no_replies_gets_none() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     let requests = "CLIENT REPLY SKIP; SET k 1; GET k; CLIENT REPLY OFF; SELECT 3; SET k 2; \
                     nonsense; CLIENT REPLY SKIP; GET k; CLIENT REPLY ON; GET k";
     wire.ask(request(requests), "$1\r\n1\r\n+OK\r\n$1\r\n2\r\n");
@@ -110,8 +108,7 @@ fn an_inline_hello_with_a_password() {
 
 #[test]
 fn a_transaction_reply_by_reply() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     let (queued, not_inside) = ("+QUEUED; ".repeat(5), "Command not allowed inside a transaction");
     wire.check(&format!(
         "SET n 1 -> +OK

@@ -1,25 +1,9 @@
 //! Every limit at a real socket: what happens when it is reached, and that others do not notice.
 
-use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::process::Command;
-use std::time::{Duration, Instant};
-
-use kvstore::config::{Configuration, Limits};
-use kvstore::random::Random;
+use crate::common::*;
 use kvstore::store::digest::{key_hash, shard_of};
-
-use crate::common::{
-    self, MIB, SOON, Server, Wire, assert_like, cpu_time, descriptors, disk, have,
-};
-use crate::common::{request, require, resident_bytes, resp, run, wait_until};
-
-/// A server in this process with some limits changed. Returns its port.
-fn serve(change: impl FnOnce(&mut Limits)) -> u16 {
-    let mut configuration = Configuration::default();
-    change(&mut configuration.limits);
-    common::serve(configuration)
-}
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 
 #[test]
 fn keys_have_1_to_65536_bytes() {
@@ -52,8 +36,7 @@ fn values_have_at_most_64_mib() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
 fn a_transaction_deletes_no_more_keys_than_a_frame_of_the_log_has_room_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = disk::start(folder.path(), &[]);
+    let server = Node::disk().start();
     let mut wire = server.connect();
     (0..2_048).for_each(|number| wire.set(format!("{number:065535}"), ""));
     let refusal = "a transaction cannot delete so many keys; say FLUSHALL outside of it";
@@ -129,7 +112,7 @@ fn a_connection_beyond_the_limit_gets_one_reply_and_is_closed() {
 #[test]
 fn the_connection_limit_is_lowered_to_fit_the_descriptors() {
     let mut shell = Command::new("sh");
-    shell.args(["-c", "ulimit -n 100 && exec \"$0\" server 0"]).arg(common::binary());
+    shell.args(["-c", "ulimit -n 100 && exec \"$0\" server 0"]).arg(binary());
     let server = Server::spawn(shell).expect("it starts");
     let lowered = "at most 68 connections instead of 10000, because of the limit of open files";
     server.wait_for_log(lowered);
@@ -139,7 +122,7 @@ fn the_connection_limit_is_lowered_to_fit_the_descriptors() {
 #[test]
 fn half_a_request_is_closed_after_a_while_and_a_slow_one_is_not() {
     let timeout = Duration::from_millis(400);
-    let port = serve(|limits| limits.partial_request_timeout = timeout);
+    let port = serve(|it| it.limits.partial_request_timeout = timeout);
     for half in ["GET", "*2\r\n$3\r\nGET\r\n$5\r\nab", "\r"] {
         let (mut wire, start) = (Wire::connect(port), Instant::now());
         wire.send("\n");
@@ -155,13 +138,13 @@ fn half_a_request_is_closed_after_a_while_and_a_slow_one_is_not() {
 /// Sends one byte at a time, until the server closes the connection.
 fn send_slowly(wire: &mut Wire, text: &str, pause: Duration) {
     let sent = text.bytes().take_while(|byte| wire.stream.write_all(&[*byte]).is_ok());
-    sent.for_each(|_| std::thread::sleep(pause));
+    sent.for_each(|_| thread::sleep(pause));
 }
 
 #[test]
 fn a_request_has_a_time_as_a_whole() {
     let whole = Duration::from_millis(600);
-    let mut wire = Wire::connect(serve(|limits| limits.request_timeout = whole));
+    let mut wire = Wire::connect(serve(|it| it.limits.request_timeout = whole));
     let (request, start) = (format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{:900}", ""), Instant::now());
     send_slowly(&mut wire, &request, whole / 40);
     assert_eq!(wire.rest(), b"");
@@ -170,7 +153,7 @@ fn a_request_has_a_time_as_a_whole() {
 
 #[test]
 fn idle_clients_stay_unless_there_is_an_idle_timeout() {
-    let port = serve(|limits| limits.partial_request_timeout = Duration::from_millis(50));
+    let port = serve(|it| it.limits.partial_request_timeout = Duration::from_millis(50));
     let mut wire = Wire::connect(port);
     wire.ask("PING\n", "PONG\n");
     assert!(Configuration::default().idle_timeout.is_zero());
@@ -183,7 +166,7 @@ fn idle_clients_stay_unless_there_is_an_idle_timeout() {
 #[test]
 fn a_client_that_does_not_read_is_closed() {
     let timeout = Duration::from_millis(500);
-    let port = serve(|limits| (limits.write_timeout, limits.unread_bytes_max) = (timeout, MIB));
+    let port = serve(|it| (it.limits.write_timeout, it.limits.unread_bytes_max) = (timeout, MIB));
     let mut wire = Wire::connect(port);
     wire.set("k", vec![b'v'; MIB]);
     wire.stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -197,15 +180,14 @@ fn a_client_that_does_not_read_is_closed() {
 
 #[test]
 fn a_client_that_sends_a_long_pipeline_before_it_reads_does_not_lock_up() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     // 2.2 MB of requests and 1 GB of replies. Then 22 MB and 17 MB: the replies to one read are
     // too short to be written before all its requests are executed.
     for (value_bytes, header_bytes, count) in [(10_000, 10, 100_000), (10, 7, 1_000_000)] {
         wire.set("k", vec![b'v'; value_bytes]);
         wire.send(request("GET k").repeat(count));
         // What is tested: a server that has read all requests before the client reads a reply.
-        std::thread::sleep(Duration::from_millis(500));
+        thread::sleep(Duration::from_millis(500));
         let (mut replies, mut buffer) = (0, vec![0; MIB]);
         while replies < count * (value_bytes + header_bytes) {
             replies += wire.stream.read(&mut buffer).expect("replies come");
@@ -216,7 +198,7 @@ fn a_client_that_sends_a_long_pipeline_before_it_reads_does_not_lock_up() {
 
 #[test]
 fn a_reply_has_a_limit() {
-    let mut wire = Wire::connect(serve(|limits| limits.reply_bytes_max = 100_000));
+    let mut wire = Wire::connect(serve(|it| it.limits.reply_bytes_max = 100_000));
     wire.set("k", [b'v'; 30_000]);
     (0..2_000).for_each(|number| wire.set(format!("key:{number:020}"), ""));
     let too_long = "-ERR reply too long: at most 100000 bytes; ask for fewer keys at a time (SCAN)";
@@ -240,7 +222,7 @@ fn failing_accepts_neither_spin_nor_end_the_process() {
     let before = cpu_time(pid);
     let mut waiting: Vec<Wire> = (0..5).map(|_| server.connect()).collect();
     server.wait_for_log("cannot accept connections");
-    std::thread::sleep(Duration::from_secs(1)); // What is measured is that nothing happens.
+    thread::sleep(Duration::from_secs(1)); // What is measured is that nothing happens.
     assert!(cpu_time(pid) - before < Duration::from_millis(300), "it does not spin");
     assert!(server.log().matches("cannot accept").count() <= 3, "one line a second");
     held.ask("PING\n", "PONG\n");
@@ -252,20 +234,20 @@ fn failing_accepts_neither_spin_nor_end_the_process() {
 #[test]
 fn a_thread_that_cannot_be_started_costs_only_its_connection() {
     require!(have("setpriv", "util-linux") && have("prlimit", "util-linux"));
-    if std::fs::metadata("/proc/self").expect("Linux").uid() != 0 {
-        return common::skip("only root can start a server as another user");
+    if fs::metadata("/proc/self").expect("Linux").uid() != 0 {
+        return skip("only root can start a server as another user");
     }
     // A limit of threads does not bind root, so the server runs as a user that nobody else is.
     let other_user = ["--reuid", "54321", "--clear-groups"];
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("kvstore");
-    std::fs::copy(common::binary(), &program).unwrap();
-    std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();
+    fs::copy(binary(), &program).unwrap();
+    fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();
     let mut command = Command::new("setpriv");
     command.args(other_user).arg(&program).args(["server", "0"]);
     let mut server = Server::spawn(command).expect("it starts");
     let pid = server.pid().to_string();
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("Linux").count();
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("Linux").count();
     let limit = ["prlimit", "--pid", &pid, &format!("--nproc={}", threads + 4)];
     run(Command::new("setpriv").args(other_user).args(limit), "").success();
     let answers = |wire: &mut Wire| {

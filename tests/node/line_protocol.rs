@@ -1,9 +1,6 @@
 //! The line protocol at a real socket: the contract, request by request.
 
-use std::process::Command;
-
-use crate::common::{Server, assert_like, have, request, require, resp, run, skip};
-use crate::common::{steps, wait_until};
+use crate::common::*;
 
 #[test]
 fn the_original_demonstration_as_one_connection_per_request() {
@@ -23,8 +20,7 @@ fn the_original_demonstration_as_one_connection_per_request() {
 
 #[test]
 fn many_requests_in_one_write_get_their_replies_in_order() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     wire.ask(
         "\r\n\nPUT k a  b \nGET k\nEXISTS k x k\nSTRLEN k\nTYPE k\nTYPE x\nDBSIZE\nSET k v\n\
          GET k\nPUT k \nGET k\nDEL k x\nGET k\n",
@@ -37,8 +33,7 @@ fn many_requests_in_one_write_get_their_replies_in_order() {
 
 #[test]
 fn wrong_lines_are_answered_and_the_connection_goes_on() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     let errors = "
         PUT k     -> PUT needs a key and a value: PUT <key> <value>
         GET a b   -> GET takes one key and nothing after it: GET <key>
@@ -74,8 +69,7 @@ fn a_value_that_is_no_line_is_not_sent_as_one() {
 
 #[test]
 fn info_and_peers_end_with_an_empty_line() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     wire.send("INFO server\nPEERS\nPING\n");
     assert_eq!(wire.line(), "# Server");
     let fields: Vec<String> =
@@ -86,8 +80,7 @@ fn info_and_peers_end_with_an_empty_line() {
 
 #[test]
 fn half_a_line_at_the_end_does_nothing() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     wire.send("PUT k whole\nPUT k hal");
     wire.finish();
     assert_eq!(wire.rest(), b"OK\nERROR request not ended by a newline, nothing was done\n");
@@ -134,8 +127,7 @@ fn requests_with_lengths_may_follow_a_line_and_their_text_is_not_executed() {
 /// HAProxy and others check a server so.
 #[test]
 fn health_checks_get_the_reply_of_redis_each_time() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (server, mut wire) = connected(&[]);
     (0..3).for_each(|_| wire.ask("PING\r\n", "+PONG\r\n"));
     wire.ask("QUIT\r\n", "+OK\r\n");
     server.connect().ask("PING\nQUIT\r\n", "PONG\nOK\n");
@@ -151,7 +143,7 @@ fn all_that_a_client_has_sent_is_executed_though_it_reads_nothing() {
     let server = Server::start(&[]);
     let set = |number| request(&format!("SET key{number} {number:040}"));
     server.connect().send((0..300).flat_map(set).collect::<Vec<u8>>());
-    wait_until("all are stored", || server.connect().query("DBSIZE") == ":300");
+    wait_for_reply(&server, "DBSIZE", 300);
 }
 
 #[test]

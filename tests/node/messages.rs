@@ -1,17 +1,8 @@
 //! What the program says, and how it exits, when options are wrong or when whoever listens is no
 //! server of ours.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use crate::common::*;
 use std::os::unix::ffi::OsStrExt;
-use std::process::Stdio;
-use std::time::{Duration, Instant};
-
-use crate::common::cluster::free_port;
-use crate::common::{
-    Program, Server, Terminal, Wire, assert_like, have, kvstore, lines_of, listen,
-};
-use crate::common::{require, run, run_kvstore, spawn, steps};
 
 /// Arguments, and a part of the message about them.
 const WRONG_OPTIONS: &str = "
@@ -113,11 +104,6 @@ fn a_wrong_variable_is_named_as_such() {
         let output = run(kvstore(arguments).env(format!("KVSTORE_{name}"), value), "");
         output.expect(2, "…", &format!("…{message}…"));
     }
-}
-
-/// Reads and says nothing.
-fn silent(mut stream: TcpStream) {
-    let _ = stream.read_to_end(&mut Vec::new());
 }
 
 /// The port of a server that answers the first request so, and then sends no more.
@@ -240,7 +226,7 @@ fn a_log_that_is_not_read_stops_no_client() {
 
 #[test]
 fn a_server_needs_nobody_who_reads_its_output() {
-    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let child = kvstore("server 0").stdout(full).stderr(Stdio::piped()).spawn();
     let mut server = Program(child.unwrap());
     let port = lines_of(server.0.stderr.take()).find_map(|line| {

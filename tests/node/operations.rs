@@ -10,12 +10,8 @@
 //! - An empty key is refused, and a refusal may say more than Redis's: it begins with the same
 //!   words.
 
-use kvstore::client::{Client, Response};
+use crate::common::*;
 use kvstore::command::TABLE;
-use kvstore::random::Random;
-
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{Wire, disk, pick, require, seed, words};
 
 /// `K` stands for a key, and `V`, `N`, `P` and `F` for one of the words below.
 const COMMANDS: &str = "SET K V; SET K V NX; SET K V XX; SET K V GET; SET K V NX GET EX 100; \
@@ -66,15 +62,14 @@ fn request(random: &mut Random, sequence: u64) -> String {
 /// Calls a test with the ports of a Redis and of a node that executes every command.
 fn with_redis_and_node(test: impl FnOnce([u16; 2])) {
     require!(have_redis());
-    let (folder, redis) = (tempfile::tempdir().unwrap(), Redis::start());
-    let server = disk::start(folder.path(), &["--raft", "--fsync", "never"]);
+    let (redis, server) = (Redis::start(), Node::raft().with(&["--fsync=never"]).start());
     test([redis.port, server.port]);
 }
 
 fn compare(ports: [u16; 2], sequences: u64) {
     let mut wires = ports.map(Wire::connect);
     wires[0].check("CONFIG SET proto-max-bulk-len 67108864 -> +OK");
-    for sequence in seed()..seed() + sequences {
+    for sequence in seed_or(1)..seed_or(1) + sequences {
         let mut random = Random(sequence);
         let requests: Vec<String> = (0..30).map(|_| request(&mut random, sequence)).collect();
         let [theirs, ours] = wires.each_mut().map(|wire| wire.pipeline(&requests.join("; ")));

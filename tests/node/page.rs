@@ -1,21 +1,13 @@
 //! The page, in a real browser.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::thread;
-
+use crate::common::*;
+use browser::Browser;
 use serde_json::{Value, json};
-
-use crate::common::browser::Browser;
-use crate::common::cluster::{free_port, put_all, row, start, three, wait_for};
-use crate::common::raft::RaftCluster;
-use crate::common::{Server, Wire, assert_like, http, listen, wait_until};
 
 /// A browser that shows the page of a new server, and a connection to that server.
 fn open_page() -> Option<(Browser, Server, Wire)> {
-    let (browser, server) = (Browser::start()?, Server::start(&[]));
+    let (browser, (server, wire)) = (Browser::start()?, connected(&[]));
     browser.open(server.port);
-    let wire = server.connect();
     Some((browser, server, wire))
 }
 
@@ -315,7 +307,7 @@ const VALUES: &str = "nodes.map(node => node.record ? shortValue(node.record) : 
 #[ignore = "drives a browser"]
 fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     let Some(browser) = Browser::start() else { return };
-    let mut servers = three(&["--enable-fault-injection"]);
+    let mut servers = in_memory::<3>(&[FAULTS]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     for server in &servers {
@@ -373,7 +365,7 @@ const COVERED: &str = "
 fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
     let Some(browser) = Browser::start() else { return };
     let first = Server::start(&["--enable-fault-injection"]);
-    let _others = [(); 4].map(|()| start(&["--enable-fault-injection"], &[&first]));
+    let _others = [(); 4].map(|()| Node::memory().with(&[FAULTS]).peer(first.port).start());
     browser.open(first.port);
     browser.wait_until("document.querySelectorAll('#links button').length === 10");
     for width in [1_300, 1_010, 910, 890, 710, 360] {
@@ -401,7 +393,7 @@ fn do_step(browser: &Browser, place: &str, title: &str) -> String {
 #[ignore = "drives a browser"]
 fn a_class_sees_a_partition_and_which_write_is_lost() {
     let Some(browser) = Browser::start() else { return };
-    let servers = three(&["--enable-fault-injection"]);
+    let servers = in_memory::<3>(&[FAULTS]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     browser.click("#partition-lab");
@@ -475,18 +467,12 @@ fn keys_are_sorted_and_shown_in_pages() {
 #[test]
 #[ignore = "makes a picture, on ports 8080 to 8082"]
 fn the_picture_of_the_readme() {
-    let (Some(browser), Some(path)) = (Browser::start(), std::env::var_os("PICTURE")) else {
-        return;
-    };
+    let Some((browser, path)) = Browser::start().zip(std::env::var_os("PICTURE")) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Server> = Vec::new();
-    for port in 8080..8083 {
-        let data = directory.path().join(port.to_string()).display().to_string();
-        let peer = ["--peer", "localhost:8080"];
-        let options = ["--raft", "--enable-fault-injection", "--data-dir", &data];
-        let peers = if port == 8080 { &peer[..0] } else { &peer };
-        nodes.push(Server::start_on(port, &[&options, peers].concat(), &[]));
-    }
+    let mut nodes = [8080, 8081, 8082].map(|port| {
+        let node = Node::raft().at(port).with(&[FAULTS]);
+        if port == 8080 { node } else { node.peer(8080) }.start()
+    });
     browser.be_wide(1280);
     browser.open(8082);
     let pairs = "PUT colour green\nPUT fruit apple\nPUT greeting hello\nPUT name Dylan\n";
@@ -503,9 +489,9 @@ fn the_picture_of_the_readme() {
         json!({ "cmd": "Page.captureScreenshot", "params": { "format": "png", "clip": clip } });
     let picture = browser.call("POST", "/goog/cdp/execute", &command)["data"].clone();
     let text = directory.path().join("picture");
-    std::fs::write(&text, picture.as_str().unwrap()).unwrap();
-    let mut decode = std::process::Command::new("base64");
-    decode.arg("-d").arg(text).stdout(std::fs::File::create(path).unwrap());
+    fs::write(&text, picture.as_str().unwrap()).unwrap();
+    let mut decode = Command::new("base64");
+    decode.arg("-d").arg(text).stdout(fs::File::create(path).unwrap());
     assert!(decode.status().unwrap().success());
 }
 

@@ -2,12 +2,8 @@
 //! repository: `.ci/run` fetches them from Debian's source package. What they need and this server
 //! does not have is listed in `redis_suite_skip.txt`.
 
-use std::process::Command;
-
+use crate::common::*;
 use kvstore::command;
-
-use crate::common::clients::have_client;
-use crate::common::{Server, clients_folder, have, require, run};
 
 /// The tests that are left, of `unit/protocol` (14) and `unit/quit` (3).
 const PASSED: usize = 17;
@@ -32,7 +28,7 @@ fn unit_protocol_and_unit_quit() {
     require!(have_client("redis-source/runtest") && have("tclsh", "tcl"));
     let (server, skip_file) = (Server::start(&[]), tempfile::NamedTempFile::new().unwrap());
     let names: Vec<&str> = skip_list().iter().map(|(name, _)| *name).collect();
-    std::fs::write(&skip_file, names.join("\n") + "\n").unwrap();
+    fs::write(&skip_file, names.join("\n") + "\n").unwrap();
     let mut suite = Command::new("timeout");
     suite.current_dir(clients_folder().join("redis-source")).args(["120", "./runtest"]);
     suite.args(["--host", "127.0.0.1", "--port", &server.port.to_string()]);

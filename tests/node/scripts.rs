@@ -1,9 +1,6 @@
 //! Scripts: the same results as in a real Redis, and errors for those that never end.
 
-use kvstore::random::Random;
-
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{MIB, Server, Wire, assert_like, cluster, pick, require, seed, steps};
+use crate::common::*;
 
 /// Whole scripts, each with the rest of its request.
 fn scripts() -> Vec<Vec<&'static str>> {
@@ -89,7 +86,7 @@ fn generated_scripts_have_the_results_of_redis() {
     require!(have_redis());
     let (server, redis) = (Server::start(&[]), Redis::start());
     let mut wires = [server.connect(), Wire::connect(redis.port)];
-    let (mut random, mut errors) = (Random(seed()), 0);
+    let (mut random, mut errors) = (Random(seed_or(1)), 0);
     let rounds = if cfg!(debug_assertions) { 1_000 } else { 5_000 };
     for round in 0..rounds {
         let mut script = PROLOGUE.to_string();
@@ -100,7 +97,7 @@ fn generated_scripts_have_the_results_of_redis() {
         // The signs of `nan` and 0 depend on the processor and on what Lua calculates ahead.
         let [ours, theirs] = replies(&mut wires, &["EVAL", &script, "1", "key", "7", "word"])
             .map(|reply| reply.replace("-nan", "nan").replace("num-0'", "num0'"));
-        assert_eq!(ours, theirs, "SEED={}, round {round}: {script}", seed());
+        assert_eq!(ours, theirs, "SEED={}, round {round}: {script}", seed_or(1));
         errors += usize::from(ours == "-ERR");
     }
     assert!(errors < rounds / 5 * 4, "most scripts fail: {errors}");
@@ -113,11 +110,11 @@ fn scripts_have_the_results_of_redis() {
     let mut wires = [server.connect(), Wire::connect(redis.port)];
     let mut compare = |request: &[&str]| {
         let [ours, theirs] = replies(&mut wires, request);
-        assert_eq!(ours, theirs, "SEED={}: {request:?}", seed());
+        assert_eq!(ours, theirs, "SEED={}: {request:?}", seed_or(1));
     };
     let corners = include_str!("scripts_corners.lua").lines().skip(1);
     corners.for_each(|script| compare(&["EVAL", script, "1", "corner", "7"]));
-    let (random, keys) = (&mut Random(seed()), ["a", "b", "c", "d"]);
+    let (random, keys) = (&mut Random(seed_or(1)), ["a", "b", "c", "d"]);
     for request in scripts().iter().cycle().take(10 * scripts().len()) {
         let (key, value) = (pick(random, &keys), pick(random, &["1", "5", "7", "me", ""]));
         let set = ["SET", key, value, "EX", "50000"];
@@ -147,8 +144,7 @@ fn a_loaded_script_is_known_by_its_hash_until_it_is_flushed() {
 
 #[test]
 fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     wire.check("SELECT 3 -> +OK");
     let script = "redis.call('SELECT', 3) redis.call('SET', KEYS[1], 'three')
         redis.call('SELECT', 4) redis.call('MSET', KEYS[1], 'four', '', 'empty')
@@ -160,8 +156,7 @@ fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
 
 #[test]
 fn a_comment_is_not_executed() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     wire.set("key", "v");
     for (script, reply) in [
         ("--[[\nredis.call('DEL', KEYS[1])\n--]]\nreturn redis.call('EXISTS', KEYS[1])", ":1"),
@@ -177,7 +172,7 @@ fn a_comment_is_not_executed() {
 #[test]
 fn a_node_with_peers_names_scripts_when_it_refuses_one() {
     let first = Server::start(&[]);
-    let second = cluster::start(&[], &[&first]);
+    let second = Node::memory().peer(first.port).start();
     let refused = eval(&mut second.connect(), "return redis.call('INCR', KEYS[1])", &[]);
     assert!(refused.contains("runs no scripts") && !refused.contains("WATCH"), "{refused}");
 }
@@ -228,8 +223,7 @@ const UNBOUNDED: &str = "
 
 #[test]
 fn unsupported_syntax_is_named_and_unbounded_scripts_are_stopped() {
-    let server = Server::start(&[]);
-    let mut wire = server.connect();
+    let (_server, mut wire) = connected(&[]);
     let deep = format!("return {}1{}", "(".repeat(5_000), ")".repeat(5_000));
     let parts = format!("return KEYS{}", "[1]".repeat(20_000));
     let variables = format!("local x = 1 {} while true do x = x end", "local a ".repeat(7_000));
@@ -247,7 +241,7 @@ fn unsupported_syntax_is_named_and_unbounded_scripts_are_stopped() {
 fn scripts_of_many_clients_lose_no_count() {
     let server = Server::start(&[]);
     let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for mut wire in [(); 8].map(|()| server.connect()) {
             scope.spawn(move || assert!((0..200).all(|_| eval(&mut wire, script, &[]) == "nil")));
         }

@@ -1,12 +1,6 @@
 //! The command line as a person or a script uses it: prompt, pipe, one-shot, options, scripts.
 
-use std::fs;
-use std::os::unix::fs::symlink;
-use std::process::{Command, Stdio};
-
-use crate::common::{Output, Server, Terminal, assert_like, binary, folder_with_scripts, have};
-use crate::common::{cluster, spawn, write_with_mode};
-use crate::common::{is_like, kvstore, quoted, repository, require, run, run_client};
+use crate::common::*;
 
 /// Pipes this input into a client.
 fn pipe(server: &Server, input: impl AsRef<[u8]>) -> Output {
@@ -14,7 +8,7 @@ fn pipe(server: &Server, input: impl AsRef<[u8]>) -> Output {
 }
 
 /// A `PATH` that finds a shell script under this name first, and the folder that holds it.
-fn path_with(name: &str, script: &str) -> (String, tempfile::TempDir) {
+fn path_with(name: &str, script: &str) -> (String, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     write_with_mode(&folder.path().join(name), &format!("#!/bin/sh\n{script}\n"), 0o755);
     (format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap()), folder)
@@ -167,12 +161,12 @@ fn options_come_from_the_environment_too_and_empty_is_unset() {
         ("KVSTORE_PORT", "tcp://10.0.0.1:80"),
         ("RUST_LOG", ""),
     ];
-    let server = Server::start_on(0, &[], &variables);
+    let server = variables.iter().fold(Node::memory(), |node, it| node.env(it.0, it.1)).start();
     server.wait_for_log("listening on 127.0.0.1");
     run_client(server.port, "CONFIG GET maxclients").expect(0, "maxclients\n7\n", "");
     assert_eq!(server.connect().info("fsync_policy"), "never");
     for value in ["1", "true", "0", "false"] {
-        Server::start_on(0, &[], &[("KVSTORE_INSECURE", value)]).connect().check("PING -> +PONG");
+        Node::memory().env("KVSTORE_INSECURE", value).start().connect().check("PING -> +PONG");
     }
     // This one prints its port, and cannot start.
     let mut server = kvstore("server --data-dir /dev/null/none");
@@ -239,10 +233,10 @@ fn the_server_script_raises_the_descriptor_limit() {
 
 #[test]
 fn the_client_script_waits_for_a_server_that_is_starting() {
-    let (scripts, port) = (folder_with_scripts(), cluster::free_port());
+    let (scripts, port) = (folder_with_scripts(), free_port());
     let mut client = Command::new(scripts.path().join("run_client.sh"));
     let client = spawn(client.args(["localhost", &port.to_string(), "PING"]));
-    std::thread::sleep(std::time::Duration::from_millis(700)); // The server is late.
-    let _server = Server::start_on(port, &[], &[]);
+    thread::sleep(Duration::from_millis(700)); // The server is late.
+    let _server = Node::memory().at(port).start();
     Output::of(client).expect(0, "PONG\n", "");
 }

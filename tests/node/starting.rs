@@ -1,25 +1,11 @@
 //! Starting and stopping: what a port answers until the data is read, what `--check` says before,
 //! and several nodes from one command.
 
-use std::fs;
-use std::io::Write;
-use std::net::{TcpListener, TcpStream};
-use std::process::Command;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
-
-use kvstore::client::Client;
-use kvstore::config::Configuration;
+use crate::common::*;
+use disk::{contents, start};
 use kvstore::error::{Error, Result};
-use kvstore::node::Node;
-use kvstore::server::NodeServer;
-use tempfile::TempDir;
-
-use crate::common::cluster::{self, free_port, free_ports, row, wait_for};
-use crate::common::disk::{Tmpfs, contents, start};
-use crate::common::{MIB, Program, SOON, Server, Wire, assert_like, http, kvstore, lines_of};
-use crate::common::{request, run, run_client, run_kvstore, signal, skip, spawn, wait_until};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::JoinHandle;
 
 /// A server in this process that reads its data until somebody lets it go on.
 struct Starting {
@@ -37,7 +23,7 @@ impl Starting {
         let read = move |configuration| {
             begin.send(()).unwrap();
             goes_on.recv().unwrap()?;
-            Node::open(configuration)
+            kvstore::node::Node::open(configuration)
         };
         let (stop, stopped) = channel();
         let stop = move || stop.send(()).unwrap();
@@ -96,7 +82,7 @@ fn a_peer_stays_ready_and_calls_again_until_the_data_is_read() {
     let peer = Server::start(&["--peer", &format!("localhost:{}", starting.port)]);
     assert_like(row(&peer, starting.port).unwrap(), "…state=connecting…still read its data…");
     // After the time that a new network may take.
-    wait_until("it is ready", || http::get(&peer, "/readyz").status == 200);
+    wait_until_ready(&peer);
     starting.go_on.send(Ok(())).unwrap();
     let _server = starting.served.join().unwrap().unwrap();
     wait_for(&peer, starting.port, "live");
@@ -122,7 +108,7 @@ fn a_start_waits_for_the_port_of_a_process_that_ends() {
         thread::sleep(Duration::from_millis(100));
         drop(before);
     });
-    NodeServer::start(Node::new(configuration)).expect("the port is free soon");
+    NodeServer::start(kvstore::node::Node::new(configuration)).expect("the port is free soon");
 }
 
 /// Fails unless `--check` and a start both fail for the same reason, which contains these words.
@@ -172,13 +158,13 @@ fn a_shutdown_returns_when_the_server_has_ended() {
     let folder = TempDir::new().unwrap();
     let options = ["--data-dir", folder.path().to_str().unwrap(), "--cluster", "stop"];
     let mut first = Server::start(&options);
-    let second = cluster::start(&["--cluster", "stop"], &[&first]);
+    let second = Node::memory().with(&["--cluster", "stop"]).peer(first.port).start();
     first.connect().set("name", "Dylan");
-    cluster::wait_for_value(&second, "name", Some("Dylan"));
+    wait_for_value(&second, "name", Some("Dylan"));
     first.connect().set("last", vec![b'x'; 20 * MIB]);
     run_client(first.port, "SHUTDOWN").expect(0, "OK\n", "…");
     second.connect().check(&format!("STRLEN last -> :{}", 20 * MIB));
-    Server::start_on(first.port, &options, &[]);
+    Node::memory().at(first.port).with(&options).start();
     assert_eq!(first.exit_code(), Some(0));
 }
 

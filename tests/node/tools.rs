@@ -1,23 +1,14 @@
 //! `kvstore bench`, the metrics and the trace, also against tools that are not ours.
 
+use crate::common::*;
 use std::collections::HashMap;
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::time::Duration;
-
-use crate::common::clients::{have_module, python};
-use crate::common::cluster::{free_port, wait_for};
-use crate::common::measure::one_of_three;
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{Output, Program, Server, Wire, assert_like, have, http, kvstore, poll};
-use crate::common::{require, resident_bytes, run, signal, spawn, wait_until};
 
 fn bench(server: &Server, options: &str) -> Command {
     kvstore(format!("bench 127.0.0.1 {} {options}", server.port))
 }
 
 /// Starts a bench, and waits until it sends requests.
-fn start_bench(server: &Server, options: &str) -> std::process::Child {
+fn start_bench(server: &Server, options: &str) -> Child {
     let bench = spawn(&mut bench(server, options));
     wait_until("the load runs", || server.connect().number("keyspace_hits") > 10);
     bench
@@ -57,7 +48,7 @@ fn at_a_fixed_rate_a_stall_is_seen_by_all_requests_that_it_delayed() {
         let load = "--seconds 4 --keys 10 --connections 2 --rate 100 --reads 100";
         let bench = start_bench(&server, load);
         signal(server.pid(), "STOP");
-        std::thread::sleep(Duration::from_millis(600)); // What is measured: a stall of this length.
+        thread::sleep(Duration::from_millis(600)); // What is measured: a stall of this length.
         signal(server.pid(), "CONT");
         row(&Output::of(bench).success(), &server.address(), "GET")
     };
@@ -161,12 +152,10 @@ fn promtool_has_nothing_to_say_about_the_metrics() {
 #[test]
 fn redis_exporter_finds_true_figures() {
     require!(have("prometheus-redis-exporter", "prometheus-redis-exporter"));
-    let folder = tempfile::tempdir().unwrap();
-    let server = Server::with_password("secret", &["--data-dir", folder.path().to_str().unwrap()]);
+    let server = Node::disk().env("KVSTORE_PASSWORD", "secret").start();
     let mut wire = server.connect();
-    wire.check(
-        "AUTH secret; SET a 1; SET b 2; GET a; GET a; GET c -> +OK; +OK; +OK; '1'; '1'; nil",
-    );
+    wire.check("AUTH secret; SET a 1; SET b 2 -> +OK; +OK; +OK");
+    wire.check("GET a; GET a; GET c -> '1'; '1'; nil");
     let listen = format!("127.0.0.1:{}", free_port());
     let mut exporter = Command::new("prometheus-redis-exporter");
     exporter.args(["--redis.addr", &format!("redis://{}", server.address())]);
@@ -205,12 +194,9 @@ fn redis_exporter_finds_true_figures() {
 
 #[test]
 fn a_trace_follows_one_write_through_two_nodes() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
-    let trace = [("RUST_LOG", "kvstore=trace")];
-    let server = Server::start_on(0, &["--data-dir", data, "--fsync", "always"], &trace);
-    let peer = Server::start_on(0, &["--peer", &server.address()], &trace);
-    wait_for(&server, peer.port, "live");
+    let traced = |node: Node| node.env("RUST_LOG", "kvstore=trace");
+    let [server, peer] =
+        linked([Node::disk().with(&["--fsync=always"]), Node::memory()].map(traced));
     server.connect().ask("PUT name Dylan\n", "OK\n");
     server.wait_for_log(" acknowledged ");
     peer.wait_for_log("merged 1 records from a peer");

@@ -1,22 +1,13 @@
 //! What clients may do before they give the password, and the limits that hold after it.
 
-use std::io::{Read, Write};
-use std::time::{Duration, Instant};
-
-use kvstore::config::{Configuration, Limits};
-use kvstore::passwords::Passwords;
-
-use crate::common::{self, MIB, SOON, Server, Wire, assert_like, http, request, resident_bytes};
-use crate::common::{resp, wait_until, write_with_mode};
+use crate::common::*;
 
 const NOAUTH: &str = "-NOAUTH Authentication required.";
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.";
 
 /// A server in this process with the password `secret`, and this time to give it. Returns its port.
-fn serve(password_timeout: Duration) -> u16 {
-    let passwords = Passwords { first: Some(b"secret".to_vec()), second: None };
-    let limits = Limits { password_timeout, ..Limits::default() };
-    common::serve(Configuration { passwords, limits, ..Configuration::default() })
+fn serve_locked(timeout: Duration) -> u16 {
+    serve(|it| (it.passwords.first, it.limits.password_timeout) = (Some(b"secret".into()), timeout))
 }
 
 /// A connection that has given the password.
@@ -65,7 +56,7 @@ fn unauthenticated_clients_forge_no_line_of_the_log_and_fill_no_disk() {
 #[test]
 fn a_connection_that_was_a_peers_leaves_no_descriptor_behind() {
     let server = Server::start(&[]);
-    let descriptors = || common::descriptors(server.pid());
+    let descriptors = || descriptors(server.pid());
     let in_memory = "0000000000000001 memory 1 localhost:1 eventual - anyone";
     let hello = |id: u64| format!("PEER HELLO 2 kvstore {id:016x} {in_memory}");
     let mut control = server.connect();
@@ -128,7 +119,7 @@ fn before_the_password_a_request_has_at_most_16_kib_and_10_words() {
 #[test]
 fn the_password_timeout_closes_a_connection_whatever_it_does() {
     let timeout = Duration::from_millis(500);
-    let port = serve(timeout);
+    let port = serve_locked(timeout);
     let (mut member, start) = (authenticated(port), Instant::now());
     let [mut silent, mut half, mut busy] = [(); 3].map(|()| Wire::connect(port));
     half.send("*2\r\n$4\r\nAU");
@@ -144,7 +135,7 @@ fn the_password_timeout_closes_a_connection_whatever_it_does() {
 
 #[test]
 fn wrong_passwords_in_one_write_get_no_more_time() {
-    let (port, start) = (serve(Duration::from_millis(500)), Instant::now());
+    let (port, start) = (serve_locked(Duration::from_millis(500)), Instant::now());
     // After the third, each waits a second for its turn.
     Wire::connect(port).last_words("AUTH x\n".repeat(100));
     assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
@@ -153,12 +144,12 @@ fn wrong_passwords_in_one_write_get_no_more_time() {
 #[test]
 fn a_reply_may_take_longer_than_the_password() {
     let (timeout, value) = (Duration::from_secs(1), vec![b'v'; 16 * MIB]);
-    let port = serve(timeout);
+    let port = serve_locked(timeout);
     authenticated(port).set("k", &value);
     let mut slow = Wire::connect(port);
     slow.send(request("AUTH secret; GET k"));
     // What is tested: a client that reads nothing until that time is over.
-    std::thread::sleep(2 * timeout);
+    thread::sleep(2 * timeout);
     slow.expect([&b"+OK\r\n$16777216\r\n"[..], &value, b"\r\n"].concat());
 }
 

@@ -1,12 +1,8 @@
 //! Several nodes: asking them, and waiting until they are as they should be. [`Node`] starts them.
 
-use std::net::TcpListener;
+use crate::common::*;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
-
-use super::{SOON, Server, http, poll};
-use kvstore::client::{Client, Response};
+use std::sync::atomic::AtomicU32;
 
 mod node;
 pub use node::*;
@@ -18,20 +14,6 @@ pub fn client(server: &Server) -> Client {
     Client::connect(&server.address()).expect("it serves")
 }
 
-pub fn ask(server: &Server, words: &[&str]) -> Response {
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    client(server).request(&words).expect("a reply")
-}
-
-pub fn text(response: Response) -> String {
-    match response {
-        Response::Bulk(bytes) => String::from_utf8(bytes).expect("text"),
-        Response::Array(rows) => rows.into_iter().map(|row| text(row) + "\n").collect(),
-        Response::Error(_, message) => message,
-        other => format!("{other:?}"),
-    }
-}
-
 /// A reply as a person reads it: `OK`, `7`, [`NIL`], `ERR reason`, or a line for each item.
 pub fn plain(response: Response) -> String {
     match response {
@@ -40,13 +22,13 @@ pub fn plain(response: Response) -> String {
         Response::Null => NIL.into(),
         Response::Error(code, message) => format!("{code} {message}"),
         Response::Array(items) => items.into_iter().map(|item| plain(item) + "\n").collect(),
-        value => text(value),
+        Response::Bulk(bytes) => String::from_utf8(bytes).expect("text"),
     }
 }
 
-/// The [`plain`] reply to a command whose words have no spaces.
+/// The [`plain`] reply to a command of these [`words`].
 pub fn reply(server: &Server, command: &str) -> String {
-    plain(ask(server, &Vec::from_iter(command.split(' '))))
+    plain(client(server).request(&byte_words(command)).expect("a reply"))
 }
 
 /// Sends a command that must succeed.
@@ -68,15 +50,9 @@ pub fn put_all(server: &Server, pairs: impl Iterator<Item = String>) {
     }
 }
 
-/// A line of a section of `INFO`.
-pub fn figure(server: &Server, section: &str, name: &str) -> String {
-    let (info, start) = (reply(server, &format!("INFO {section}")), format!("{name}:"));
-    let line = info.lines().find_map(|line| line.strip_prefix(&start));
-    line.unwrap_or_else(|| panic!("no {name} in {info}")).to_string()
-}
-
+/// A field of `INFO replication`, which a node answers also while it serves no data.
 pub fn field(server: &Server, name: &str) -> String {
-    figure(server, "replication", name)
+    server.connect().info(&format!("replication {name}"))
 }
 
 pub fn number(server: &Server, name: &str) -> u64 {
@@ -91,13 +67,7 @@ pub fn row(server: &Server, port: u16) -> Option<String> {
 
 /// The status and the text of `/readyz`, such as `200 ready`.
 pub fn readiness(server: &Server) -> String {
-    let response = http::get(server, "/readyz");
-    format!("{} {}", response.status, response.text().trim_end())
-}
-
-#[track_caller]
-pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    poll(what, || is_so().then_some(()));
+    http::get(server, "/readyz").summary().trim_end().into()
 }
 
 /// Waits until an answer is good, and returns it. A failure shows the last answer.
@@ -132,6 +102,13 @@ pub fn wait_for_value(server: &Server, key: &str, value: Option<&str>) {
     wait_until(&what, || get(server, key).as_deref() == value);
 }
 
+/// Sends `PUT key value` or `SET key value …` to one node, and waits until another has the value.
+#[track_caller]
+pub fn replicate(from: &Server, command: &str, to: &Server) {
+    ok(from, command);
+    wait_for_value(to, words(command)[1], Some(words(command)[2]));
+}
+
 /// Waits until the peer at a port is in this state.
 #[track_caller]
 pub fn wait_for(server: &Server, port: u16, state: &str) {
@@ -151,14 +128,9 @@ pub fn free_port() -> u16 {
 
 /// The first of so many free ports in a row.
 pub fn free_ports(count: u16) -> u16 {
-    let range =
-        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let given_out_from =
-        range.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(32_768);
-    free_ports_in(
-        if given_out_from > 11_000 { 10_000..given_out_from } else { 61_000..65_000 },
-        count,
-    )
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let first = range.split_whitespace().next().and_then(|it| it.parse().ok()).unwrap_or(32_768);
+    free_ports_in(if first > 11_000 { 10_000..first } else { 61_000..65_000 }, count)
 }
 
 /// The first of so many free ports in a row, out of these.
@@ -166,9 +138,8 @@ pub fn free_ports_in(ports: Range<u16>, count: u16) -> u16 {
     static TRIED: AtomicU32 = AtomicU32::new(0);
     poll("a port is free", || {
         // Processes begin at different places, so that they seldom try the same port at a time.
-        let tried = std::process::id()
-            .wrapping_mul(101)
-            .wrapping_add(TRIED.fetch_add(count.into(), Ordering::Relaxed));
+        let start = std::process::id().wrapping_mul(101);
+        let tried = start.wrapping_add(TRIED.fetch_add(count.into(), Ordering::Relaxed));
         let port = ports.start + (tried % u32::from(ports.end - ports.start - count)) as u16;
         let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
         (port..port + count).all(is_free).then_some(port)

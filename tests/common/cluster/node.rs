@@ -1,18 +1,8 @@
-//! Starting nodes of both kinds of cluster.
+//! Starting nodes: alone, or in either kind of cluster.
 
-use std::fs;
+use crate::common::*;
+use network::{Network, host};
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::Arc;
-
-use tempfile::TempDir;
-
-use super::super::disk::Tmpfs;
-use super::super::network::{Network, host};
-use super::super::slow::SlowPath;
-use super::super::{Server, binary, signal};
-use super::{free_port, ok, put_all, wait_for, wait_for_reply};
 
 /// The option that allows `PARTITION`.
 pub const FAULTS: &str = "--enable-fault-injection";
@@ -38,13 +28,18 @@ pub struct Node {
 impl Node {
     /// A node without a data directory. Nothing runs before [`Node::start`].
     pub fn memory() -> Node {
-        let (program, options, seeds) = (Command::new(binary()), Vec::new(), Vec::new());
+        let (program, options, seeds) = (kvstore(""), Vec::new(), Vec::new());
         let (server, folder, tmpfs, machine) = Default::default();
         Node { server, port: free_port(), program, options, seeds, folder, tmpfs, machine }
     }
 
     pub fn disk() -> Node {
         Node { folder: Some(TempDir::new().expect("a folder")), ..Node::memory() }
+    }
+
+    /// A node whose files can have 32 KiB.
+    pub fn little_disk() -> Node {
+        Node::disk().with_file_limit(32)
     }
 
     pub fn raft() -> Node {
@@ -59,6 +54,19 @@ impl Node {
     pub fn peer(mut self, port: u16) -> Node {
         self.seeds.push(format!("localhost:{port}"));
         self
+    }
+
+    pub fn env(mut self, name: &str, value: impl AsRef<std::ffi::OsStr>) -> Node {
+        self.program.env(name, value);
+        self
+    }
+
+    /// Its writes fail beyond so many KiB of a file.
+    pub fn with_file_limit(self, kib: u32) -> Node {
+        let mut shell = Command::new("sh");
+        // The limit is in blocks of 512 bytes.
+        shell.args(["-c", &format!("ulimit -f {}; exec \"$0\" \"$@\"", 2 * kib)]).arg(binary());
+        self.run_by(shell).env("RUST_LOG", "info")
     }
 
     pub fn at(self, port: u16) -> Node {
@@ -107,7 +115,9 @@ impl Node {
     /// The command that starts it, with more options.
     pub fn command_with(&self, more: &[&str]) -> Command {
         let mut command = Command::new(self.program.get_program());
-        command.envs(self.program.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        for (name, value) in self.program.get_envs() {
+            command.env_remove(name).envs(value.map(|value| (name, value)));
+        }
         command.args(self.program.get_args()).args(["server", &self.port.to_string()]);
         command.args(&self.options).args(more);
         command.args(self.seeds.iter().map(|seed| format!("--peer={seed}")));
@@ -146,6 +156,12 @@ impl Node {
     pub fn wipe(&mut self) {
         self.server = None;
         fs::remove_dir_all(self.directory()).expect("removed");
+    }
+
+    /// Starts it again as a new node, without its data directory.
+    pub fn restart_empty(&mut self) {
+        self.wipe();
+        self.restart();
     }
 
     /// A node on another port, with the same options, no seeds, and a copy of the directory.
@@ -228,23 +244,9 @@ pub fn wait_until_linked<'a>(nodes: impl IntoIterator<Item = &'a Node> + Copy) {
     }
 }
 
-/// Options of a node that names these others.
-pub fn peers(of: &[&Server]) -> Vec<String> {
-    of.iter().map(|server| format!("--peer=localhost:{}", server.port)).collect()
-}
-
-pub fn start(options: &[&str], seeds: &[&Server]) -> Server {
-    let node = seeds.iter().fold(Node::memory().at(0), |node, seed| node.peer(seed.port));
-    node.with(options).start().take()
-}
-
-pub fn three(options: &[&str]) -> [Server; 3] {
-    in_memory(options).map(|mut node| node.take())
-}
-
 /// Two linked nodes that hold so many keys.
-pub fn two_with_keys(count: usize) -> [Server; 2] {
-    let [first, second] = in_memory(&[FAULTS]).map(|mut node| node.take());
+pub fn two_with_keys(count: usize) -> [Node; 2] {
+    let [first, second] = in_memory(&[FAULTS]);
     put_all(&first, (0..count).map(|i| format!("key{i} value of key {i}")));
     wait_for_reply(&second, "DBSIZE", count);
     [first, second]

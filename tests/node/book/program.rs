@@ -1,16 +1,13 @@
 //! The README's program compiles as shown in a new project, and does what it says.
 
-use std::path::Path;
-use std::process::Command;
-
 use super::document::Document;
-use crate::common::{self, Server, repository, run};
+use crate::common::*;
 
 #[test]
 #[ignore = "builds the library once more"]
 fn the_program_works_in_a_new_project() {
     let readme = Document::named("README.md");
-    let [program] = &common::blocks("README.md", "rust")[..] else { panic!("one program") };
+    let [program] = &blocks("README.md", "rust")[..] else { panic!("one program") };
     let dependency = "kvstore = { path = \"../kvstore\" }";
     assert!(readme.text.contains(dependency), "the README says how to add the library");
     let server = Server::start(&[]);
@@ -21,17 +18,17 @@ fn the_program_works_in_a_new_project() {
     let path = repository().display().to_string();
     let dependencies = format!("[dependencies]\n{}\n", dependency.replace("../kvstore", &path));
     let manifest = project.join("Cargo.toml");
-    let written = std::fs::read_to_string(&manifest).expect("cargo wrote it");
+    let written = fs::read_to_string(&manifest).expect("cargo wrote it");
     let manifest_with = written.replace("[dependencies]\n", &dependencies);
     assert!(manifest_with.contains(&dependencies), "{manifest_with}");
-    std::fs::write(&manifest, manifest_with).expect("written");
+    fs::write(&manifest, manifest_with).expect("written");
     // The versions that are here already: nothing is downloaded.
-    std::fs::copy(repository().join("Cargo.lock"), project.join("Cargo.lock")).expect("copied");
+    fs::copy(repository().join("Cargo.lock"), project.join("Cargo.lock")).expect("copied");
     let main = project.join("src").join("main.rs");
     let port = format!("localhost:{}", server.port);
-    std::fs::write(main, program.replace("localhost:8080", &port)).expect("written");
+    fs::write(main, program.replace("localhost:8080", &port)).expect("written");
     // Where most of the library's own packages are built already, with this profile.
-    let target = common::binary().parent().and_then(Path::parent).expect("a target directory");
+    let target = binary().parent().and_then(Path::parent).expect("a target directory");
     let mut command = cargo();
     command.args(["run", "--quiet", "--offline", "--target-dir"]).arg(target).current_dir(&project);
     run(command.env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only"), "").success();

@@ -1,12 +1,9 @@
 //! The tables of the pages say what the source says.
 
-use kvstore::command::TABLE;
-use kvstore::config::{
-    Configuration, KEY_BYTES_MAX, Limits, UNAUTHENTICATED_ELEMENTS_MAX, VALUE_BYTES_MAX,
-};
-
 use super::document::{Document, documents};
-use crate::common::{repository, run_kvstore};
+use crate::common::*;
+use kvstore::command::TABLE;
+use kvstore::config::{KEY_BYTES_MAX, UNAUTHENTICATED_ELEMENTS_MAX, VALUE_BYTES_MAX};
 
 #[test]
 fn the_command_table_is_the_sources() {
@@ -66,7 +63,7 @@ fn with_commas(number: usize) -> String {
 #[test]
 fn every_page_is_linked_from_the_readme_and_in_the_documentation() {
     let readme = Document::named("README.md").text;
-    let mut pages: Vec<String> = std::fs::read_dir(repository().join("src/book"))
+    let mut pages: Vec<String> = fs::read_dir(repository().join("src/book"))
         .expect("the folder is there")
         .map(|entry| format!("src/book/{}", entry.expect("read").file_name().display()))
         .filter(|path| path.ends_with(".md"))
@@ -84,7 +81,7 @@ fn every_page_is_linked_from_the_readme_and_in_the_documentation() {
 /// defines.
 #[test]
 fn links_between_pages_lead_somewhere() {
-    let module = std::fs::read_to_string(repository().join("src/book/mod.rs")).expect("a module");
+    let module = fs::read_to_string(repository().join("src/book/mod.rs")).expect("a module");
     for document in documents().into_iter().skip(1) {
         let definitions = document.text.lines().filter(|line| line.starts_with('['));
         for (name, file) in definitions.filter_map(|line| line.split_once("]: ")) {

@@ -1,0 +1,92 @@
+//! Programs at a terminal.
+
+use super::*;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+
+/// A program at a terminal: what a person would see and type. Uses `script` (util-linux).
+#[derive(Debug)]
+pub struct Terminal {
+    program: Program,
+    keyboard: std::process::ChildStdin,
+    screen: Receiver<u8>,
+    /// Everything shown so far, with plain line ends.
+    pub shown: String,
+    /// How much was shown when the last line was typed.
+    typed_at: usize,
+}
+
+impl Terminal {
+    /// Starts a shell command at a terminal.
+    pub fn start(command: &str) -> Terminal {
+        // A shell without job control starts what is in the background with Ctrl-C ignored, `nohup`
+        // also with the end of the terminal, and a program inherits that.
+        let mut script = Command::new("env");
+        script.args(["--default-signal=HUP,INT,QUIT", "script", "-qfec", command, "/dev/null"]);
+        // `script` takes the shell of whoever runs the tests, which may be any or none.
+        script.env("SHELL", "/bin/sh").env("TERM", "dumb");
+        script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = script.spawn().expect("script runs");
+        let keyboard = child.stdin.take().expect("piped");
+        let stdout = child.stdout.take().expect("piped");
+        let (sender, screen) = channel();
+        let mut bytes = BufReader::new(stdout).bytes().map_while(Result::ok);
+        thread::spawn(move || bytes.try_for_each(|byte| sender.send(byte)));
+        Terminal { program: Program(child), keyboard, screen, shown: String::new(), typed_at: 0 }
+    }
+
+    /// Starts [`binary`] with these arguments at a terminal.
+    pub fn of_kvstore(arguments: &str) -> Terminal {
+        Terminal::start(&format!("{} {arguments}", quoted(binary().display())))
+    }
+
+    /// Types a line at the next prompt of `kvstore client`.
+    #[track_caller]
+    pub fn enter(&mut self, line: &str) {
+        self.wait_for("\n> ");
+        self.type_line(line);
+    }
+
+    /// Types a line.
+    pub fn type_line(&mut self, line: &str) {
+        self.typed_at = self.shown.len();
+        self.type_keys(&format!("{line}\n"));
+    }
+
+    /// Presses keys.
+    pub fn type_keys(&mut self, keys: &str) {
+        self.keyboard.write_all(keys.as_bytes()).expect("somebody reads");
+    }
+
+    /// Whether the program still runs.
+    pub fn is_running(&mut self) -> bool {
+        self.program.0.try_wait().expect("its state").is_none()
+    }
+
+    /// Waits until something was shown since the last line was typed, and it ends with `end`.
+    #[track_caller]
+    pub fn wait_for(&mut self, end: &str) {
+        let deadline = Instant::now() + SOON;
+        while !self.shown[self.typed_at..].ends_with(end) {
+            match self.screen.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(b'\r') => {}
+                Ok(byte) => self.shown.push(char::from(byte)),
+                Err(error) => panic!("never showed {end:?} ({error}): {:?}", self.shown),
+            }
+        }
+    }
+
+    /// The rest of what is shown, to the end of the program.
+    pub fn finish(mut self) -> String {
+        loop {
+            // A line of several commands may show nothing until the last one ends.
+            match self.screen.recv_timeout(3 * SOON) {
+                Ok(b'\r') => {}
+                Ok(byte) => self.shown.push(char::from(byte)),
+                Err(RecvTimeoutError::Disconnected) => break,
+                Err(RecvTimeoutError::Timeout) => panic!("it does not end: {:?}", self.shown),
+            }
+        }
+        let _ = self.program.0.wait();
+        std::mem::take(&mut self.shown)
+    }
+}

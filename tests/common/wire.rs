@@ -1,0 +1,119 @@
+//! Bytes to a server and from it.
+
+use super::*;
+
+/// A raw TCP connection with time limits.
+#[derive(Debug)]
+pub struct Wire {
+    pub stream: TcpStream,
+}
+
+impl Wire {
+    pub fn connect(port: u16) -> Wire {
+        Wire::connect_to(&format!("127.0.0.1:{port}"))
+    }
+
+    pub fn connect_to(address: &str) -> Wire {
+        let stream = TcpStream::connect(address).expect("the server accepts");
+        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream.set_write_timeout(Some(SOON)).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Wire { stream }
+    }
+
+    pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        self.stream.write_all(bytes.as_ref()).expect("the server reads");
+    }
+
+    /// Reads exactly as many bytes as `expected` has and compares.
+    #[track_caller]
+    pub fn expect(&mut self, expected: impl AsRef<[u8]>) {
+        let expected = expected.as_ref();
+        let mut bytes = vec![0; expected.len()];
+        let mut len = 0;
+        while len < bytes.len() {
+            match self.read(&mut bytes[len..]) {
+                Ok(0) => break,
+                Ok(more) => len += more,
+                Err(error) => panic!("after '{}': {error}", bytes[..len].escape_ascii()),
+            }
+        }
+        if bytes[..len] != *expected {
+            let [got, expected] = [&bytes[..len], expected].map(|it| it.escape_ascii().to_string());
+            assert_eq!(got, expected);
+        }
+    }
+
+    /// Sends a request and compares the reply.
+    #[track_caller]
+    pub fn ask(&mut self, request: impl AsRef<[u8]>, expected: impl AsRef<[u8]>) {
+        self.send(request);
+        self.expect(expected);
+    }
+
+    /// Reads what is there, or waits for it, also after a signal.
+    fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
+        loop {
+            match self.stream.read(bytes) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Reads a line, without its end, and nothing behind it.
+    pub fn line(&mut self) -> String {
+        let line = self.raw_line();
+        let line = line.strip_suffix(b"\n").unwrap_or(&line);
+        String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
+    }
+
+    pub(super) fn raw_line(&mut self) -> Vec<u8> {
+        let (mut line, mut piece) = (Vec::new(), [0; 4 * 1024]);
+        while !line.ends_with(b"\n") {
+            let there = match self.stream.peek(&mut piece) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                there => there.expect("a line comes"),
+            };
+            let end = piece[..there].iter().position(|byte| *byte == b'\n');
+            let wanted = end.map_or(there, |end| end + 1);
+            let len = self.read(&mut piece[..wanted]).expect("it is there");
+            if len == 0 {
+                break;
+            }
+            line.extend_from_slice(&piece[..len]);
+        }
+        line
+    }
+
+    /// Reads until the last bytes are these.
+    pub fn read_until(&mut self, end: &[u8]) {
+        let (mut bytes, mut piece) = (Vec::new(), [0; 64 * 1024]);
+        while !bytes.ends_with(end) {
+            let len = self.read(&mut piece).expect("a reply");
+            assert!(len > 0, "closed");
+            bytes.extend_from_slice(&piece[..len]);
+        }
+    }
+
+    /// Reads until the server closes the connection.
+    pub fn rest(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self.stream.read_to_end(&mut bytes) {
+            Ok(_) => bytes,
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => bytes,
+            Err(error) => panic!("not closed after '{}': {error}", bytes.escape_ascii()),
+        }
+    }
+
+    /// Sends as much as the server takes, and returns all that it sends before it closes.
+    pub fn last_words(mut self, request: impl AsRef<[u8]>) -> String {
+        let _ = self.stream.write_all(request.as_ref());
+        String::from_utf8_lossy(&self.rest()).into_owned()
+    }
+
+    /// Says that nothing more will be sent.
+    pub fn finish(&mut self) {
+        self.stream.shutdown(Shutdown::Write).unwrap();
+    }
+}
