@@ -19,20 +19,16 @@ fn lost_updates<C: ConnectionLike>(nodes: &[Node; 3], connect: impl Fn() -> Vec<
         values.map(|value| value.parse::<usize>().expect("a number")).sum()
     };
     let before = sum(&nodes[0]);
-    thread::scope(|scope| {
-        for _ in 0..CLIENTS {
-            scope.spawn(|| {
-                let (mut connections, random) = (connect(), RandomState::new());
-                for round in 0..ROUNDS {
-                    let number = random.hash_one(round) as usize;
-                    let key = format!("counter{}", number % 100);
-                    let index = number / 100 % connections.len();
-                    let connection = &mut connections[index];
-                    let value: Option<usize> = connection.get(&key).expect("a reply");
-                    let _: () = connection.set(&key, value.unwrap_or(0) + 1).expect("stored");
-                    thread::sleep(Duration::from_millis(10));
-                }
-            });
+    in_threads(CLIENTS, |_| {
+        let (mut connections, random) = (connect(), RandomState::new());
+        for round in 0..ROUNDS {
+            let number = random.hash_one(round) as usize;
+            let key = format!("counter{}", number % 100);
+            let index = number / 100 % connections.len();
+            let connection = &mut connections[index];
+            let value: Option<usize> = connection.get(&key).expect("a reply");
+            let _: () = connection.set(&key, value.unwrap_or(0) + 1).expect("stored");
+            thread::sleep(Duration::from_millis(10));
         }
     });
     let after = poll("all nodes have the same", || {

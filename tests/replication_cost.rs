@@ -94,22 +94,17 @@ fn only_what_differs_travels(count: usize) {
     put_all(&first, (0..100).map(|number| format!("key{} changed", number * 37)));
     ok(&second, "HEAL");
     wait_for_value(&second, "key3663", Some("changed"));
-    wait_for(&first, second.port, "live");
-    wait_for(&second, first.port, "live");
+    wait_until_linked([&first, &second]);
     let bytes = [travelled(&first, before[0]), travelled(&second, before[1])];
     println!("100 of {count} keys changed: the links sent and received {bytes:?} bytes");
     assert!(bytes.as_flattened().iter().all(|bytes| *bytes < 1024 * 1024));
 }
 
-#[test]
-fn only_what_differs_travels_after_an_absence() {
-    only_what_differs_travels(50_000);
-}
-
-#[test]
-#[ignore = "takes seconds"]
-fn only_what_differs_travels_after_an_absence_with_a_million_keys() {
-    only_what_differs_travels(1_000_000);
+sizes! {
+    only_what_differs_travels_after_an_absence => only_what_differs_travels(50_000);
+    #[ignore = "takes seconds"]
+    only_what_differs_travels_after_an_absence_with_a_million_keys =>
+        only_what_differs_travels(1_000_000);
 }
 
 /// Bytes that a process has written to a disk.

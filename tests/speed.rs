@@ -12,9 +12,8 @@ const ROUNDS: usize = 3;
 
 /// Requests per second, by `redis-benchmark`.
 fn redis_benchmark(port: u16, command: &str, pipeline: u32, requests: u32) -> f64 {
-    let arguments =
-        format!("-p {port} -t {command} -c 50 -P {pipeline} -n {requests} -d 64 -r {KEYS} --csv");
-    let table = run(Command::new("redis-benchmark").args(arguments.split(' ')), "").success();
+    let load = format!("-t {command} -c 50 -P {pipeline} -n {requests} -d 64 -r {KEYS} --csv");
+    let table = run(&mut program(format!("redis-benchmark -p {port} {load}")), "").success();
     figure(&table.replace(['"', ','], " "), command)
 }
 
@@ -41,23 +40,20 @@ fn long_mset() -> Vec<u8> {
 /// How long the slowest write of a client takes while another client sends this request, in
 /// milliseconds.
 fn longest_wait(server: &Server, request: &[u8]) -> f64 {
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let writes = scope.spawn(|| {
-            let (mut wire, mut longest) = (server.connect(), Duration::ZERO);
-            while !is_over.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                wire.ask("PUT other value\n", "OK\n");
-                longest = longest.max(began.elapsed());
-            }
-            longest.as_secs_f64() * 1_000.0
-        });
+    let write = |_, goes_on: &dyn Fn() -> bool| {
+        let (mut wire, mut longest) = (server.connect(), Duration::ZERO);
+        while goes_on() {
+            let began = Instant::now();
+            wire.ask("PUT other value\n", "OK\n");
+            longest = longest.max(began.elapsed());
+        }
+        longest.as_secs_f64() * 1_000.0
+    };
+    under_load(1, write, || {
         server.connect().ask(request, "+OK\r\n");
         // The followers apply it now.
         thread::sleep(Duration::from_millis(300));
-        is_over.store(true, Ordering::Relaxed);
-        writes.join().unwrap()
-    })
+    })[0]
 }
 
 #[test]
@@ -65,7 +61,7 @@ fn longest_wait(server: &Server, request: &[u8]) -> f64 {
 fn a_write_beside_a_long_mset() {
     let _alone = alone();
     let (cluster, request) = (RaftCluster::start(3, &[]), long_mset());
-    let leader = cluster.nodes[cluster.leader()].server();
+    let leader = &cluster[cluster.leader()];
     let mut waits: Vec<f64> = (0..11).map(|_| longest_wait(leader, &request)).collect();
     waits.sort_by(f64::total_cmp);
     let (least, most) = (waits[0], waits[waits.len() - 1]);

@@ -5,9 +5,6 @@ use http::Response;
 
 /// The tag of a key without a value.
 const NONE: &str = "\"0\"";
-/// A read of the missing key `k` that waits for long.
-const LONG_READ: &str =
-    "GET /keys/k HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: \"0\"\r\nPrefer: wait=999\r\n\r\n";
 
 fn tag(response: &Response) -> String {
     response.header("ETag").unwrap_or_else(|| panic!("no tag: {response:?}")).into()
@@ -160,12 +157,12 @@ fn the_value_of_a_backup_is_a_change_for_a_client_that_knows_a_later_one() {
         let mut node = Node::disk().with(options).start();
         wait_for_reply(&node, "PUT k saved", "OK");
         node.kill();
-        let mut backup = node.copy().at(node.port);
+        let backup = node.copy().at(node.port);
         node.restart();
         wait_for_reply(&node, "PUT k lost", "OK");
         let known = known(&node);
         drop(node);
-        backup.restart();
+        let backup = backup.start();
         wait_until_ready(&backup);
         let response = next(&mut backup.connect(), &known, 5);
         assert_eq!((response.status, &*response.text()), (200, "saved"), "{options:?}");
@@ -198,7 +195,7 @@ fn a_tag_of_another_raft_cluster_fits_nothing() {
 fn clients_that_wait_leave_places_for_others() {
     let node = Node::memory().with(&["--max-connections=10"]).start();
     let mut waiting = [(); 9].map(|()| node.connect());
-    waiting.iter_mut().for_each(|wire| wire.send(LONG_READ));
+    waiting.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
     assert_dismissed(&mut waiting[0]);
     wait_until("there is a place", || put(&node, &[], "v").status == 204);
 }
@@ -209,14 +206,14 @@ fn a_client_that_leaves_or_a_node_that_stops_ends_the_wait() {
     let mut wire = node.connect();
     let mut status = || http::ask(&mut wire, "GET", "/status.json", &[], b"").json();
     let mut waiting = [(); 3].map(|()| node.connect());
-    waiting.iter_mut().for_each(|wire| wire.send(LONG_READ));
+    waiting.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
     wait_until("they wait", || status()["connected_clients"] == 4);
     let began = Instant::now();
     drop(waiting);
     wait_until("their places are free", || status()["connected_clients"] == 1);
     assert_within(10, began);
     let mut waiting = node.connect();
-    waiting.send(LONG_READ);
+    begin_to_wait(&mut waiting, NONE, 999);
     node.stop();
     assert_dismissed(&mut waiting);
 }
@@ -241,7 +238,7 @@ fn a_follower_that_stops_answers_all_who_wait() {
 /// Two clients count together: each reads the number and puts the next one, if nobody else has.
 fn count_together(servers: [&Server; 2]) {
     const END: usize = 100;
-    let count = |index: usize, _: &dyn Fn() -> bool| {
+    let count = |index: usize| {
         let (mut wire, mut stored) = (servers[index].connect(), 0);
         loop {
             let read = http::ask(&mut wire, "GET", "/keys/count", &[], b"");
@@ -258,7 +255,7 @@ fn count_together(servers: [&Server; 2]) {
             }
         }
     };
-    assert_eq!(under_load(2, count, || ()).iter().sum::<usize>(), END, "an update was lost");
+    assert_eq!(in_threads(2, count).iter().sum::<usize>(), END, "an update was lost");
 }
 
 #[test]

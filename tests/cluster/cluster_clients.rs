@@ -84,8 +84,8 @@ fn drive(program: PathBuf, file: &str, library: &str) {
         writer.end_without_stall();
 
         let mut cluster = RaftCluster::start(3, SLOTS);
-        let (leader, writer) =
-            (cluster.leader(), start(cluster[cluster.follower()].port, &[version]));
+        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let writer = start(cluster[follower].port, &[version]);
         wait_for_commands(&[&cluster[leader]], 300);
         cluster[leader].kill();
         wait_for_commands(&[&cluster[cluster.leader()]], 100);
@@ -154,7 +154,7 @@ fn the_tools_of_redis() {
             assert_eq!(run(limited("redis-cli").args(words), "").stdout, "OK\n");
         }
     }
-    let shares = commands_during(&nodes.each_ref().map(Node::server), 9_000, || {
+    let shares = commands_during(&nodes.each_ref().map(|node| &**node), 9_000, || {
         let words = ["--cluster", "-p", &nodes[0].port.to_string(), "-t", "set", "-n", "9000"];
         run(limited("redis-benchmark").args(words), "").success();
     });

@@ -54,33 +54,18 @@ fn fill_twice<const N: usize>(keys: usize) {
     wait_until_small(&nodes, keys);
 }
 
-/// The records of 6 s have 6 MiB. So the test fails if their tombstones stay.
-#[test]
-#[ignore = "needs an optimized build"]
-fn a_cache_refuses_no_write_in_ci() {
-    use_as_cache::<2>(4, 6);
-    use_as_cache::<3>(4, 6);
-}
-
-#[test]
-#[ignore = "takes 90 seconds"]
-fn a_cache_refuses_no_write_for_longer() {
-    use_as_cache::<2>(20, 40);
-    use_as_cache::<3>(20, 40);
-}
-
-#[test]
-#[ignore = "needs an optimized build"]
-fn full_nodes_take_as_much_again_after_flushall_in_ci() {
-    fill_twice::<2>(50_000);
-    fill_twice::<3>(50_000);
-}
-
-#[test]
-#[ignore = "writes a million values"]
-fn large_full_nodes_take_as_much_again_after_flushall() {
-    fill_twice::<2>(300_000);
-    fill_twice::<3>(300_000);
+sizes! {
+    /// The records of 6 s have 6 MiB. So the test fails if their tombstones stay.
+    #[ignore = "needs an optimized build"]
+    a_cache_refuses_no_write_in_ci => use_as_cache::<2>(4, 6), use_as_cache::<3>(4, 6);
+    #[ignore = "takes 90 seconds"]
+    a_cache_refuses_no_write_for_longer => use_as_cache::<2>(20, 40), use_as_cache::<3>(20, 40);
+    #[ignore = "needs an optimized build"]
+    full_nodes_take_as_much_again_after_flushall_in_ci =>
+        fill_twice::<2>(50_000), fill_twice::<3>(50_000);
+    #[ignore = "writes a million values"]
+    large_full_nodes_take_as_much_again_after_flushall =>
+        fill_twice::<2>(300_000), fill_twice::<3>(300_000);
 }
 
 #[test]

@@ -186,16 +186,11 @@ fn bad_minute(seed: u64) {
     });
 }
 
-#[test]
-#[ignore = "takes more than a minute; SEED chooses the faults"]
-fn histories_are_linearizable_through_a_bad_minute() {
-    bad_minute(seed_or(0));
-}
-
-#[test]
-#[ignore = "full size: ten minutes, on three and on five nodes"]
-fn histories_are_linearizable_through_ten_bad_minutes() {
-    (0..10).for_each(bad_minute);
+sizes! {
+    #[ignore = "takes more than a minute; SEED chooses the faults"]
+    histories_are_linearizable_through_a_bad_minute => bad_minute(seed_or(0));
+    #[ignore = "full size: ten minutes, on three and on five nodes"]
+    histories_are_linearizable_through_ten_bad_minutes => (0..10).for_each(bad_minute);
 }
 
 /// How many keys are written without `--raft`.
@@ -232,12 +227,11 @@ fn inject_faults(nodes: &mut [Node], mut random: Random, seconds: u64, longest_m
         let fits = |other| nodes[index].machine.is_some() && (other == Cut) != (fault == Cut);
         if under_way.iter().all(|(at, other, _)| *at != index || fits(*other)) && random.one_in(4) {
             let shorter_ms = random.below(longest_ms * 2 / 3) + 50;
-            let length =
-                Duration::from_millis(if fault == Pause { longest_ms } else { shorter_ms });
-            println!("{:.1?}: {fault:?} node {index} for {length:?}", began.elapsed());
+            let ms = if fault == Pause { longest_ms } else { shorter_ms };
+            println!("{:.1?}: {fault:?} node {index} for {ms} ms", began.elapsed());
             fault.set(&mut nodes[index], true);
             begun += 1;
-            under_way.push((index, fault, Instant::now() + length));
+            under_way.push((index, fault, Instant::now() + Duration::from_millis(ms)));
         }
         thread::sleep(Duration::from_millis(100));
     }
@@ -251,8 +245,8 @@ fn converge(seconds: u64, longest_ms: u64) {
     let (network, kinds) =
         (Network::make(3).map(Arc::new), [Node::memory, Node::memory, Node::disk]);
     let mut nodes = [0, 1, 2].map(|at| kinds[at]().with(&[FAULTS]).on_machine(&network, at));
-    let (addresses, doors) =
-        (nodes.each_ref().map(Node::address), nodes.each_ref().map(Node::door));
+    let addresses = nodes.each_ref().map(Node::address);
+    let doors = nodes.each_ref().map(Node::door);
     for node in &mut nodes {
         node.seeds = addresses.iter().filter(|it| **it != node.address()).cloned().collect();
         node.restart();
@@ -273,13 +267,8 @@ fn converge(seconds: u64, longest_ms: u64) {
     assert!(acknowledged.iter().all(|count| *count > seconds), "{acknowledged:?}");
 }
 
-#[test]
-fn three_nodes_converge_after_kills_pauses_and_cuts() {
-    converge(4, 1_000);
-}
-
-#[test]
-#[ignore = "takes more than a minute"]
-fn three_nodes_converge_after_a_bad_minute() {
-    converge(60, 10_000);
+sizes! {
+    three_nodes_converge_after_kills_pauses_and_cuts => converge(4, 1_000);
+    #[ignore = "takes more than a minute"]
+    three_nodes_converge_after_a_bad_minute => converge(60, 10_000);
 }

@@ -70,13 +70,11 @@ fn raft_clusters_of_released_versions_open_whole() {
             let node = Node::copy_of(&folder(format).join(format!("raft-{}", index + 1)));
             let node = node.at(first_port + index).run_by(network.run_on(0, binary()));
             let advertise = format!("--advertise={}", node.address());
-            let command =
-                node.command_with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise]);
-            (network.serve(0, command), node)
+            let node = node.with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise]);
+            (network.serve(0, node.command_with(&[])), node)
         });
         let expected = answered(format, "raft");
-        let all: Vec<&[u8]> =
-            [&b"MGET"[..]].into_iter().chain(expected.keys().map(|key| &**key)).collect();
+        let all = Vec::from_iter([&b"MGET"[..]].into_iter().chain(expected.keys().map(|it| &**it)));
         let values = Response::Array(expected.values().cloned().map(Response::Bulk).collect());
         for (node, _) in &nodes {
             let found =

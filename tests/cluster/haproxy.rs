@@ -130,7 +130,7 @@ fn check_nodes() {
     proxy.wait_for_states(second.port, ["UP"; 3]);
 
     // `PING` needs the password, so `redis-check` finds the node down, as it does with Redis.
-    let locked = server_with_password();
+    let locked = Server::with_password(PASSWORD, &[]);
     HaProxy::with_checks(&[locked.port]).wait_for_states(locked.port, ["DOWN", "UP", "UP"]);
 }
 

@@ -71,11 +71,10 @@ fn a_single_node_is_linearizable_also_when_it_is_killed() {
 fn deletes_at_a_single_node_are_linearizable() {
     let (node, recorder) = (Node::memory().start(), Recorder::new());
     let addresses = [node.door()];
-    let client = |client, _: &dyn Fn() -> bool| {
+    in_threads(4, |client| {
         let mut session = Session::new(&recorder, client, &addresses);
         assert!((0..300).all(|_| session.put("a") && session.get("a") && session.delete("a")));
-    };
-    under_load(4, client, || ());
+    });
     check(&recorder, &node);
 }
 
@@ -260,8 +259,8 @@ fn transactions_are_atomic_while_nodes_are_killed_and_paused() {
     let mut cluster = RaftCluster::start(3, &[FAULTS]);
     let (addresses, recorder) = (cluster.addresses(), Recorder::new());
     let client = |client, goes_on: &dyn Fn() -> bool| {
-        let (mut session, mut tally) =
-            (Session::new(&recorder, client, &addresses), Tally::default());
+        let mut session = Session::new(&recorder, client, &addresses);
+        let mut tally = Tally::default();
         while goes_on() {
             set_and_read_both(&mut session);
             increment(&mut session, &mut tally);

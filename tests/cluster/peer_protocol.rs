@@ -105,7 +105,7 @@ fn without_a_password_no_client_makes_a_node_connect_to_other_machines() {
 
 #[test]
 fn a_hello_of_any_length_without_the_password_is_refused_and_counted() {
-    let server = server_with_password();
+    let server = Server::with_password(PASSWORD, &[]);
     for words in 0..20 {
         server.connect().ask(hello(&"x ".repeat(words)), "-NOAUTH Authentication required.\r\n");
     }
@@ -148,13 +148,12 @@ fn a_node_names_the_values_that_it_lacks() {
     record(1, None).encode(&mut whole);
     store.merge(&record(2, Some(end)), |_| 0);
     assert!(store.copy_expiry_update(b"session", &mut update) && update.len() < 100);
-    let (mut wire, lacks_it) =
-        (connect_as_peer(&node, NOWHERE), "*3\r\n:0\r\n:0\r\n$7\r\nsession\r\n");
+    let mut wire = connect_as_peer(&node, NOWHERE);
+    let lacks_it = "*3\r\n:0\r\n:0\r\n$7\r\nsession\r\n";
     for (records, reply) in [(&update, lacks_it), (&whole, ONE_MERGED), (&update, ONE_MERGED)] {
         wire.ask(merge(records), reply);
     }
-    assert_eq!(reply(&node, "PEXPIRETIME session"), end.to_string());
-    assert_eq!(reply(&node, "STRLEN session"), "5000");
+    node.connect().check(&format!("PEXPIRETIME session; STRLEN session -> :{end}; :5000"));
     let parsed =
         PeerRequest::Merge(update).reply(Response::read(&mut lacks_it.as_bytes()).unwrap());
     assert_eq!(parsed.unwrap(), PeerReply::Merged { merged: 0, lacking: vec![b"session".into()] });

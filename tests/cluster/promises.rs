@@ -126,8 +126,10 @@ fn a_node_that_stops_takes_neither_writes_nor_connections() {
     let mut batch = Batch::default();
     server.node.operate(&Operation::put(b"in-flight", b"v"), &mut batch).unwrap();
     server.node.stop.ask();
-    wire.ask("PUT k after\n", "ERROR stopping: ask another node (not stored)\n");
-    wire.ask("DELETE k\n", "ERROR stopping: ask another node (not stored)\n");
+    wire.ask(
+        "PUT k after\nDELETE k\n",
+        "ERROR stopping: ask another node (not stored)\n".repeat(2),
+    );
     wire.ask("GET k\n", "before\n");
     let refused = server.node.commit(&mut batch).unwrap_err();
     assert_eq!(refused.to_string(), "stopping: ask another node (outcome unknown)");

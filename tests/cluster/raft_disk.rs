@@ -29,16 +29,11 @@ fn kill_all_at_once(rounds: u64, options: &[&str]) {
     }
 }
 
-#[test]
-fn all_nodes_killed_at_once_lose_nothing_that_was_acknowledged() {
-    kill_all_at_once(1, &[QUICK]);
-    kill_all_at_once(1, &[QUICK, "--fsync=never"]);
-}
-
-#[test]
-#[ignore = "full size: a minute"]
-fn all_nodes_killed_at_once_30_times() {
-    kill_all_at_once(30, &[QUICK]);
+sizes! {
+    all_nodes_killed_at_once_lose_nothing_that_was_acknowledged =>
+        kill_all_at_once(1, &[QUICK]), kill_all_at_once(1, &[QUICK, "--fsync=never"]);
+    #[ignore = "full size: a minute"]
+    all_nodes_killed_at_once_30_times => kill_all_at_once(30, &[QUICK]);
 }
 
 #[test]
@@ -95,8 +90,7 @@ fn a_directory_of_the_other_kind_of_cluster_is_refused_with_the_way_out() {
     ] {
         node.kill();
         let log = refused(&[options, &["--data-dir", node.directory().to_str().unwrap()]].concat());
-        assert_has(&log, reason);
-        assert_has(&log, way_out);
+        assert!(log.contains(reason) && log.contains(way_out), "{log}");
     }
     assert_has(refused(&["--raft"]), "--raft needs --data-dir DIR");
 }

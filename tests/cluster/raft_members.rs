@@ -81,8 +81,7 @@ fn nodes_of_other_clusters_are_refused_and_stop_nobody() {
     wait_for_peers(&named, "is of cluster 'b', and the node at");
     wait_until_not_ready(&named, "start both with the same --cluster");
     // A cluster of its own is not ready beside the one that it names.
-    let mut founder = RaftCluster::start(1, &[QUICK]).nodes.remove(0).peer(port);
-    founder.restart();
+    let founder = RaftCluster::start(1, &[QUICK]).nodes.remove(0).peer(port).start();
     assert_has(wait_until_not_ready(&founder, "two clusters meet"), "kvstore export");
     // A member of a larger one has a wrong seed.
     let mut member = RaftCluster::start(2, &[QUICK]).nodes.remove(1);
@@ -152,9 +151,8 @@ fn a_new_node_joins_the_founder_that_replaces_its_seed() {
         let advice = || wait_for_peers(&second, "start one node without --peer");
         before = poll("it has called again", || Some(advice()).filter(|row| *row != before));
     }
-    first.wipe();
     first.seeds.clear();
-    first.restart();
+    first.restart_empty();
     wait_for_reply(&second, "SET k v", "OK");
 }
 

@@ -5,16 +5,20 @@ use super::*;
 
 const OPTIONS: [&str; 2] = ["--election-timeout=500", FAULTS];
 
+fn three() -> RaftCluster {
+    RaftCluster::start(3, &OPTIONS)
+}
+
 /// Writes so much that the leader keeps none of the entries before in memory, and leaves no key.
 fn push_out_entries(leader: &Server) {
     let (mut wire, set) = (leader.connect(), resp(&[b"SET", b"long", &vec![b'x'; 4 * MIB]]));
     (0..20).for_each(|_| wire.ask(&set, "+OK\r\n"));
-    wire.ask(request("DEL long"), ":1\r\n");
+    wire.check("DEL long -> :1");
 }
 
 /// A follower is away while 100 of so many keys change.
 fn return_after_an_absence(count: usize) {
-    let mut cluster = RaftCluster::start(3, &OPTIONS);
+    let mut cluster = three();
     let (leader, away) = (cluster.leader(), cluster.follower());
     put_keys(&cluster[leader], count, 25);
     cluster.wait_until_equal();
@@ -39,16 +43,11 @@ fn return_after_an_absence(count: usize) {
     assert_eq!(own_keys(&cluster[away]), count);
 }
 
-#[test]
-#[ignore = "writes 80 MiB"]
-fn a_node_that_was_away_gets_what_changed_in_ci() {
-    return_after_an_absence(20_000);
-}
-
-#[test]
-#[ignore = "full size: a million keys"]
-fn a_node_that_was_away_gets_what_changed_of_a_million_keys() {
-    return_after_an_absence(1_000_000);
+sizes! {
+    #[ignore = "writes 80 MiB"]
+    a_node_that_was_away_gets_what_changed_in_ci => return_after_an_absence(20_000);
+    #[ignore = "full size: a million keys"]
+    a_node_that_was_away_gets_what_changed_of_a_million_keys => return_after_an_absence(1_000_000);
 }
 
 /// An empty node joins a cluster with so many keys of 1 KB, while four clients write `rate` bytes a
@@ -82,16 +81,13 @@ fn join_under_writes(cluster: &mut RaftCluster, new: Node, count: usize, rate: u
     assert_eq!(own_keys(new), own_keys(leader));
 }
 
-#[test]
-#[ignore = "writes 100 MiB"]
-fn an_empty_node_joins_under_writes_in_ci() {
-    join_under_writes(&mut RaftCluster::start(3, &OPTIONS), Node::raft(), 20_000, 2_000_000, 70);
-}
-
-#[test]
-#[ignore = "full size: 400,000 keys of 1 KB"]
-fn an_empty_node_joins_under_writes_at_full_speed() {
-    join_under_writes(&mut RaftCluster::start(3, &OPTIONS), Node::raft(), 400_000, u64::MAX, 260);
+sizes! {
+    #[ignore = "writes 100 MiB"]
+    an_empty_node_joins_under_writes_in_ci =>
+        join_under_writes(&mut three(), Node::raft(), 20_000, 2_000_000, 70);
+    #[ignore = "full size: 400,000 keys of 1 KB"]
+    an_empty_node_joins_under_writes_at_full_speed =>
+        join_under_writes(&mut three(), Node::raft(), 400_000, u64::MAX, 260);
 }
 
 #[test]
@@ -99,7 +95,7 @@ fn an_empty_node_joins_under_writes_at_full_speed() {
 fn a_node_behind_a_slow_path_catches_up_with_writes_at_half_of_its_speed() {
     // Once the node is a voter, each write waits for the slow path.
     let mut cluster = RaftCluster::start(1, &[OPTIONS[0], "--request-timeout=30"]);
-    let (new, _path) = Node::raft().behind_slow_path(1_000_000);
+    let (new, _) = Node::raft().behind_slow_path(1_000_000);
     join_under_writes(&mut cluster, new, 40_000, 500_000, 430);
     // On a busy machine, 5 s may pass without a reply. Nothing else may break the link.
     let silences = cluster[0].log().matches("no sign of life").count() as u64;
@@ -117,7 +113,7 @@ fn a_transfer_that_breaks_goes_on_with_what_still_differs_in_ci() {
     cluster.add(new);
     let sent = || number(&cluster[0], "sent_bytes");
     wait_until("more than half has left", || sent() > BYTES * 6 / 10);
-    ok(&cluster[0], &format!("PARTITION localhost:{}", path.port));
+    ok(&cluster[0], &format!("PARTITION localhost:{path}"));
     ok(&cluster[0], "HEAL");
     cluster.wait_for_voters(2);
     assert!(sent() < BYTES * 15 / 10, "{} bytes were sent", sent());

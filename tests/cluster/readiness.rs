@@ -98,7 +98,7 @@ fn a_node_is_not_ready_before_its_first_copy_is_whole_in_ci() {
     let (mut new, path) = Node::disk().peer(old.port).behind_slow_path(400_000);
     new.restart();
     // It names one that has no more than a part itself.
-    let third = Node::disk().peer(path.port).start();
+    let third = Node::disk().peer(path).start();
     wait_until("a part is here", || own_keys(&new) > 0);
     wait_until_ready(&third);
     assert_eq!(own_keys(&third), KEYS);

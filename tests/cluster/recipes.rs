@@ -50,8 +50,7 @@ impl Tunnels {
             .replace("192.0.2.", "198.18.0.");
         let file = self.folder.path().join(format!("stunnel{number}.conf"));
         fs::write(&file, format!("foreground = yes\n{text}")).unwrap();
-        let stunnel = Path::new("stunnel");
-        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, stunnel);
+        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, "stunnel".as_ref());
         Program(command.arg(file).stderr(Stdio::null()).spawn().unwrap())
     }
 
@@ -60,16 +59,14 @@ impl Tunnels {
         let line = of_node(number, blocks(SECURITY, "sh")[1].trim_end())
             .replace("/etc/kvstore.password", &password)
             .replace("kvstore server", &format!("exec {} server", quoted(binary().display())));
-        let bash = Path::new("bash");
-        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, bash);
+        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, "bash".as_ref());
         command.args(["-c", &format!("{line} --redis-cluster")]);
         Server::spawn(command).unwrap_or_else(|log| panic!("node{number}: {log}"))
     }
 
     /// What a command prints on the clients' machine, errors behind the rest.
     fn ask(&self, line: &str) -> String {
-        let bash = Path::new("bash");
-        let mut command = self.network.run_with_hosts(3, &self.hosts_of_clients, bash);
+        let mut command = self.network.run_with_hosts(3, &self.hosts_of_clients, "bash".as_ref());
         let output = run(command.args(["-c", line]).current_dir(self.folder.path()), "");
         output.stdout + &output.stderr
     }
@@ -129,17 +126,15 @@ for node in redis.Redis('node1', 8080, **tls), redis.RedisCluster('node2', 8080,
 #[test]
 fn the_nodes_of_the_compose_file_agree() {
     let Some(network) = Network::make(3) else { return };
-    let (compose, container) =
-        (blocks(OPERATIONS, "yaml").remove(0), blocks(OPERATIONS, "dockerfile").remove(0));
+    let [compose, container] = ["yaml", "dockerfile"].map(|it| blocks(OPERATIONS, it).remove(0));
     let variables = container.lines().find_map(|line| line.strip_prefix("ENV ")).unwrap();
     let commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
     assert_eq!(commands.len(), 3);
     let folder = tempfile::tempdir().unwrap();
-    let hosts = folder.path().join("hosts");
-    fs::write(&hosts, "198.18.0.1 node1\n198.18.0.2 node2\n198.18.0.3 node3\n").unwrap();
+    let hosts = file_with("198.18.0.1 node1\n198.18.0.2 node2\n198.18.0.3 node3\n");
     let start = |(index, command): (usize, &&str)| {
-        let mut node = network.run_with_hosts(index, &hosts, binary());
+        let mut node = network.run_with_hosts(index, hosts.path(), binary());
         node.arg("server").args(command.split(' ')).env("KVSTORE_PASSWORD", "secret");
         node.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
         node.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
@@ -158,11 +153,10 @@ fn nodes_that_have_one_name_find_each_other() {
     for way in ["", "--raft"] {
         let Some(network) = Network::make(4) else { return };
         let folder = tempfile::tempdir().unwrap();
-        let hosts = folder.path().join("hosts");
         let lines = (0..4).map(|index| format!("{} kv node{index}\n", host(index)));
-        fs::write(&hosts, lines.collect::<String>()).unwrap();
+        let hosts = file_with(lines.collect::<String>());
         let start = |index: usize| {
-            let mut node = network.run_with_hosts(index, &hosts, binary());
+            let mut node = network.run_with_hosts(index, hosts.path(), binary());
             node.args(["server", "8080", "--insecure", "--bind=0.0.0.0", "--data-dir"]);
             node.arg(folder.path().join(index.to_string()));
             node.arg(format!("--advertise=node{index}:8080"));
@@ -228,8 +222,7 @@ fn systemd_knows_every_line_of_the_service() {
     let complaints = |service: &str| {
         fs::write(&file, service).unwrap();
         let said = run(Command::new("systemd-analyze").arg("verify").arg(&file), "").stderr;
-        let lines = said.lines().filter(|line| line.contains("kvstore.service"));
-        lines.map(String::from).collect::<Vec<_>>()
+        Vec::from_iter(said.lines().filter(|it| it.contains("kvstore.service")).map(String::from))
     };
     assert_eq!(complaints(&service), Vec::<String>::new());
     assert_eq!(complaints(&service.replace("LimitNOFILE", "Files")).len(), 1);

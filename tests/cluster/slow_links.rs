@@ -13,12 +13,12 @@ fn growth(seconds: u64, count: impl Fn() -> u64) -> u64 {
 
 #[test]
 fn a_batch_that_takes_longer_than_the_reply_timeout_arrives() {
-    let (mut slow, path) = Node::disk().behind_slow_path(100_000);
-    slow.restart();
+    let (slow, path) = Node::disk().behind_slow_path(100_000);
+    let slow = slow.start();
     wait_until_ready(&slow);
     // In this process, because no option sets the timeout.
     let fast = serve(|configuration| {
-        configuration.replication.seeds = vec![format!("localhost:{}", path.port)];
+        configuration.replication.seeds = vec![format!("localhost:{path}")];
         configuration.limits.link_reply_timeout = Duration::from_secs(2);
     });
     let pairs: String = (0..400).map(|key| format!(" key{key} {}", "v".repeat(1_000))).collect();
@@ -33,7 +33,7 @@ fn a_node_that_replaced_another_at_its_address_gets_everything_in_ci() {
     let first = Node::memory().start();
     let (mut second, path) = Node::disk().peer(first.port).behind_slow_path(400_000);
     second.restart();
-    wait_for(&first, path.port, "live");
+    wait_for(&first, path, "live");
     second.wipe();
     put_keys(&first, 2_000, 1_000);
     let began = Instant::now();

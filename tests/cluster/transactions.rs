@@ -55,17 +55,17 @@ fn any_command(random: &mut Random) -> String {
 #[ignore = "compares with a real Redis"]
 fn replies_are_those_of_redis() {
     require!(have("redis-server", "redis-server"));
-    let (cluster, alone) =
-        (RaftCluster::start(2, &[QUICK, "--fsync=never"]), Node::memory().start());
+    let cluster = RaftCluster::start(2, &[QUICK, "--fsync=never"]);
+    let alone = Node::memory().start();
     for nodes in [[&cluster[0], &cluster[1]], [&alone, &alone]] {
-        let redis = Redis::start();
+        let redis = Redis::start(&[]);
         let at_redis = || Client::connect(&format!("localhost:{}", redis.port)).expect("it serves");
         let mut pairs = nodes.map(|node| [at_redis(), client(node)]);
         let (mut random, mut executed) = (Random(1), 0);
         for _ in 0..8_000 {
             let (client, command) = (random.below(2) as usize, any_command(&mut random));
-            let [theirs, ours] =
-                pairs[client].each_mut().map(|it| it.request(&byte_words(&command)).unwrap());
+            let words = byte_words(&command);
+            let [theirs, ours] = pairs[client].each_mut().map(|it| it.request(&words).unwrap());
             assert_eq!(ours, theirs, "client {client}: {command}");
             executed += u64::from(command == "EXEC" && matches!(ours, Response::Array(_)));
         }
@@ -77,13 +77,12 @@ fn replies_are_those_of_redis() {
 fn scripts_at_all_nodes_lose_no_count() {
     let cluster = RaftCluster::start(3, &[QUICK]);
     let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
-    let count = |index: usize, _: &dyn Fn() -> bool| {
+    in_threads(3, |index| {
         let words = [b"EVAL", script.as_bytes(), b"1", b"hits"];
         let run = || plain(client(&cluster[index]).request(&words).expect("a reply"));
         let won = || Some(run()).filter(|it| !it.ends_with("(nothing was changed)"));
         (0..30).for_each(|_| assert_eq!(poll("the others leave it a turn", won), NIL));
-    };
-    under_load(3, count, || ());
+    });
     assert_eq!(cluster.reply("GET hits"), "90");
 }
 

@@ -38,10 +38,8 @@ pub struct Browser {
 impl Browser {
     /// `None` where Chromium is not installed.
     pub fn start() -> Option<Browser> {
-        if !have("chromedriver", "chromium-driver") || !have("chromium", "chromium") {
-            return None;
-        }
-        let _turn = Turn::wait();
+        let is_there = have("chromedriver", "chromium-driver") && have("chromium", "chromium");
+        let _turn = is_there.then(Turn::wait)?;
         // One that finds its port taken ends.
         let (_driver, port) = poll("chromedriver starts", start_driver);
         let _profile = tempfile::tempdir().unwrap();
@@ -98,9 +96,8 @@ impl Browser {
 
     /// The text of the first element that a selector finds; empty if there is none.
     pub fn text(&self, selector: &str) -> String {
-        let script =
-            format!("return (document.querySelector({selector:?}) || {{}}).textContent || ''");
-        self.run(&script).as_str().unwrap().to_string()
+        let text = self.eval(&format!("document.querySelector({selector:?})?.textContent || ''"));
+        text.as_str().unwrap().to_string()
     }
 
     #[track_caller]
@@ -194,9 +191,8 @@ impl Browser {
 
 /// Starts chromedriver; its port.
 fn start_driver() -> Option<(Program, u16)> {
-    let mut command = Command::new("chromedriver");
-    command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut driver = command.spawn().unwrap();
+    let mut command = program("chromedriver --port=0");
+    let mut driver = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut lines = lines_of(driver.stdout.take());
     let port = lines.find_map(|line| {
         line.strip_suffix('.')?.rsplit_once("successfully on port ")?.1.parse().ok()

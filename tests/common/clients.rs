@@ -8,11 +8,6 @@ pub const PASSWORD: &str = "correct horse";
 /// Whether PHP has the extension of its package `php-redis`.
 pub const PHPREDIS: [&str; 3] = ["php", "-r", "exit(extension_loaded('redis') ? 0 : 1);"];
 
-/// A server that asks for [`PASSWORD`].
-pub fn server_with_password() -> Server {
-    Server::with_password(PASSWORD, &[])
-}
-
 /// A program with its arguments, ended if it hangs.
 pub fn limited(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("timeout");
@@ -74,23 +69,15 @@ pub fn redis_cli(port: u16, arguments: &str, input: impl AsRef<[u8]>) -> Output 
 
 /// Whether `.ci/run` has installed this under [`clients_folder`].
 pub fn have_client(path: &str) -> bool {
-    let found = clients_folder().join(path).exists();
-    if !found {
-        skip(&format!("target/clients/{path} is missing; .ci/run installs it"));
-    }
-    found
+    let why = format!("target/clients/{path} is missing; .ci/run installs it");
+    found_or_skip(clients_folder().join(path).exists(), &why)
 }
 
 /// Whether a program can load the library of a package: `probe` fails if not.
 pub fn have_library(probe: &[&str], package: &str) -> bool {
-    if !have(probe[0], package) {
-        return false;
-    }
-    let found = run(Command::new(probe[0]).args(&probe[1..]), "").code == Some(0);
-    if !found {
-        skip(&format!("{} cannot load {package}", probe[0]));
-    }
-    found
+    let loads = || run(Command::new(probe[0]).args(&probe[1..]), "").code == Some(0);
+    have(probe[0], package)
+        && found_or_skip(loads(), &format!("{} cannot load {package}", probe[0]))
 }
 
 /// Whether [`python`] has these modules.

@@ -27,10 +27,9 @@ pub fn refused(options: &[&str]) -> String {
 /// Names and contents of all files in a directory.
 pub fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let mut all: Vec<_> =
-        entries.map(|path| (path.clone(), fs::read(path).unwrap_or_default())).collect();
-    all.sort();
-    all
+    let mut paths = Vec::from_iter(entries);
+    paths.sort();
+    paths.into_iter().map(|path| (path.clone(), fs::read(path).unwrap_or_default())).collect()
 }
 
 /// A small file system of its own, while this exists.
@@ -43,10 +42,8 @@ impl Tmpfs {
             return None;
         }
         let directory = TempDir::new().unwrap();
-        let mut mount = Command::new("mount");
-        let size = format!("size={mib}m");
-        mount.args(["-t", "tmpfs", "-o", &size, "none"]).arg(directory.path());
-        let output = run(&mut mount, "");
+        let mut mount = program(format!("mount -t tmpfs -o size={mib}m none"));
+        let output = run(mount.arg(directory.path()), "");
         if output.code == Some(0) {
             return Some(Tmpfs(directory));
         }

@@ -36,7 +36,7 @@ impl Response {
 
 /// Reads the response to a request with this method.
 pub fn read_response(wire: &mut Wire, method: &str) -> Response {
-    let lines = std::iter::repeat_with(|| wire.line()).take_while(|line| !line.is_empty());
+    let lines = repeat_with(|| wire.line()).take_while(|line| !line.is_empty());
     let head: String = lines.map(|line| line + "\n").collect();
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
     let status = status.unwrap_or_else(|| panic!("no response: {head:?}"));

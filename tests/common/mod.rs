@@ -28,7 +28,7 @@ pub use std::process::{Child, Command, Stdio};
 pub use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 pub use std::sync::{Arc, Mutex, OnceLock};
 pub use std::time::{Duration, Instant};
-pub use std::{fs, thread};
+pub use std::{fs, iter::repeat_with, thread};
 
 pub use kvstore::client::{Client, Response, SILENCE_TIMEOUT, encode as resp};
 pub use kvstore::config::{Configuration, Limits};
@@ -63,6 +63,14 @@ pub fn kvstore(arguments: impl AsRef<str>) -> Command {
         }
     }
     command.args(words(arguments.as_ref()));
+    command
+}
+
+/// A program with its arguments, from their [`words`].
+pub fn program(line: impl AsRef<str>) -> Command {
+    let words = words(line.as_ref());
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]);
     command
 }
 
@@ -126,8 +134,7 @@ pub fn blocks(page: &str, kind: &str) -> Vec<String> {
 /// Sends a signal to a process. By the shell: the program `kill` is in a package that a base system
 /// lacks.
 pub fn signal(pid: u32, name: &str) {
-    let status = Command::new("sh").args(["-c", &format!("kill -{name} {pid}")]).status();
-    assert!(status.expect("a shell").success(), "kill -{name} {pid}");
+    run(&mut program(format!("sh -c 'kill -{name} {pid}'")), "").success();
     if name == "STOP" {
         // On a busy machine, its threads may go on until one of them has run with the signal.
         wait_until("all threads have stopped", || has_stopped(pid));
@@ -179,6 +186,36 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     poll(what, || holds().then_some(()));
 }
 
+/// Runs so many clients in threads while `during` runs, and returns their results. A client gets
+/// its number, and a function that says whether to go on.
+pub fn under_load<T: Send>(
+    clients: usize,
+    client: impl Fn(usize, &dyn Fn() -> bool) -> T + Sync,
+    during: impl FnOnce(),
+) -> Vec<T> {
+    struct EndOnDrop<'a>(&'a AtomicBool);
+    impl Drop for EndOnDrop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let is_over = AtomicBool::new(false);
+    let run = &|number| client(number, &|| !is_over.load(Ordering::Relaxed));
+    thread::scope(|scope| {
+        // Also when `during` panics: the scope waits for the clients.
+        let end = EndOnDrop(&is_over);
+        let threads = Vec::from_iter((0..clients).map(|number| scope.spawn(move || run(number))));
+        during();
+        drop(end);
+        threads.into_iter().map(|thread| thread.join().expect("no client panics")).collect()
+    })
+}
+
+/// Runs so many clients in threads, each to its own end.
+pub fn in_threads<T: Send>(clients: usize, client: impl Fn(usize) -> T + Sync) -> Vec<T> {
+    under_load(clients, |number, _| client(number), || ())
+}
+
 /// The seed of a random test: `SEED`, or this one.
 pub fn seed_or(default: u64) -> u64 {
     std::env::var("SEED").map_or(default, |seed| seed.parse().expect("SEED is a number"))
@@ -212,14 +249,29 @@ macro_rules! programs {
 }
 pub(crate) use programs;
 
+/// Tests that run the same check at several sizes: each name, and its call.
+macro_rules! sizes {
+    ($($(#[$attribute:meta])* $name:ident => $($check:expr),+;)*) => {$(
+        #[test]
+        $(#[$attribute])*
+        fn $name() {
+            $($check;)+
+        }
+    )*};
+}
+pub(crate) use sizes;
+
 /// Whether a test can use a program. If not, says so where the test runner does not hide it; in CI
 /// a check that cannot run is a failure.
 pub fn have(program: &str, package: &str) -> bool {
-    let found = std::env::var_os("PATH").is_some_and(|path| {
-        std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
-    });
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    found_or_skip(found, &format!("{program} is not installed (Debian: {package})"))
+}
+
+fn found_or_skip(found: bool, reason: &str) -> bool {
     if !found {
-        skip(&format!("{program} is not installed (Debian: {package})"));
+        skip(reason);
     }
     found
 }
@@ -232,15 +284,10 @@ pub fn clients_folder() -> PathBuf {
 
 /// Says that a check is left out.
 pub fn skip(reason: &str) {
-    assert!(!is_ci(), "in CI every check must run: {reason}");
+    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "in CI every check must run: {reason}");
     let name = thread::current().name().unwrap_or("test").to_string();
     // Not eprintln!: the test runner would hide it.
     let _ = writeln!(std::io::stderr(), "SKIPPED {name}: {reason}");
-}
-
-/// Whether this is CI, where nothing may be skipped.
-pub fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|value| value == "true")
 }
 
 /// What a command printed, and its exit code.
@@ -255,9 +302,10 @@ impl Output {
     /// Waits for the end of a program that [`spawn`] started.
     pub fn of(child: Child) -> Output {
         let output = child.wait_with_output().expect("it ends");
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         Output {
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
             code: output.status.code(),
         }
     }
@@ -302,6 +350,13 @@ pub fn run(command: &mut Command, input: impl AsRef<[u8]>) -> Output {
     output
 }
 
+/// A temporary file with this text.
+pub fn file_with(text: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, text).expect("written");
+    file
+}
+
 /// Writes a file with these permissions.
 pub fn write_with_mode(path: &Path, text: &str, mode: u32) {
     std::fs::write(path, text).expect("written");
@@ -312,9 +367,8 @@ pub fn write_with_mode(path: &Path, text: &str, mode: u32) {
 pub fn cpu_time(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("Linux");
     let fields: Vec<&str> = stat.rsplit(") ").next().expect("fields").split(' ').collect();
-    let ticks: u64 =
-        fields[11..13].iter().map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
-    Duration::from_millis(ticks * 10)
+    let ticks = |index: usize| fields[index].parse::<u64>().expect("a number");
+    Duration::from_millis((ticks(11) + ticks(12)) * 10)
 }
 
 /// How many descriptors a process has open.
@@ -326,11 +380,4 @@ pub fn descriptors(pid: u32) -> usize {
 pub fn resident_bytes(pid: u32) -> u64 {
     let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).expect("Linux");
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number") * 4096
-}
-
-/// Shows a value in a failure without flooding the screen.
-pub fn short(value: &impl Debug) -> String {
-    let mut text = format!("{value:?}");
-    text.truncate(300);
-    text
 }

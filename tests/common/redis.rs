@@ -16,26 +16,15 @@ pub struct Redis {
 }
 
 impl Redis {
-    pub fn start() -> Redis {
-        Redis::start_with(&[])
-    }
-
-    /// With more options.
-    pub fn start_with(options: &[&str]) -> Redis {
+    pub fn start(options: &[&str]) -> Redis {
         let folder = tempfile::tempdir().unwrap();
         // It cannot pick one itself.
         let port = free_port();
-        let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]).args(options);
-        command.args(["--port", &port.to_string()]).current_dir(folder.path());
+        let mut command = program("redis-server --bind 127.0.0.1 --save '' --appendonly no --port");
+        command.arg(port.to_string()).args(options).current_dir(&folder);
         let program = Program(command.stdout(Stdio::null()).spawn().unwrap());
-        poll("Redis answers", || {
-            let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-            stream.write_all(b"PING\r\n").ok()?;
-            let mut reply = [0; 7];
-            stream.read_exact(&mut reply).ok()?;
-            (reply == *b"+PONG\r\n").then_some(())
-        });
+        let ping = || Client::connect(&format!("127.0.0.1:{port}"))?.checked(&[b"PING"]);
+        wait_until("Redis answers", || ping().is_ok());
         Redis { port, _program: program, _folder: folder }
     }
 }

@@ -45,9 +45,7 @@ fn unpack(folder: &Path, sources: &Path) -> Result<(), String> {
     fs::create_dir_all(folder).expect("the target directory is writable");
     let unpacked = tempfile::tempdir_in(folder).expect("a folder");
     // With the time of now (`-m`), so that cargo builds them.
-    let unpack =
-        run(Command::new("tar").args(["-x", "-m", "-C"]).arg(unpacked.path()), packed.stdout);
-    assert_eq!(unpack.code, Some(0), "{}", unpack.stderr);
+    run(program("tar -x -m -C").arg(unpacked.path()), packed.stdout).success();
     // Another test program may have been quicker. Its sources are the same.
     let _ = fs::rename(unpacked.path(), sources);
     Ok(())

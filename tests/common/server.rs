@@ -27,16 +27,15 @@ impl Server {
 
     /// Starts a server by any command that ends in one; its log if it ends before it serves.
     pub fn spawn(mut command: Command) -> Result<Server, String> {
-        raise_descriptor_limit();
+        // Servers inherit the limit of open files, which `run_server.sh` raises too: with the usual
+        // 1,024 a server says at its start that it takes fewer connections.
+        let _ = rlimit::increase_nofile_limit(65_536);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the server can be run");
         let log = Arc::new(Mutex::new(String::new()));
-        let (stderr, copy) = (child.stderr.take().expect("piped"), Arc::clone(&log));
-        let reader = thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                copy.lock().unwrap().push_str(&(line + "\n"));
-            }
-        });
+        let (lines, copy) = (lines_of(child.stderr.take()), Arc::clone(&log));
+        let keep = move |line: String| copy.lock().unwrap().push_str(&(line + "\n"));
+        let reader = thread::spawn(|| lines.for_each(keep));
         let mut stdout = BufReader::new(child.stdout.take().expect("piped"));
         let (mut line, mut printed) = (String::new(), String::new());
         while stdout.read_line(&mut line).expect("the server prints text") > 0 {
@@ -45,16 +44,14 @@ impl Server {
                 let port = port.parse().expect("a port number");
                 // Keep reading, so that the server never writes to a closed or full pipe.
                 thread::spawn(move || stdout.read_to_string(&mut String::new()));
-                let host = "127.0.0.1".into();
-                return Ok(Server { host, port, printed, child, log });
+                return Ok(Server { host: "127.0.0.1".into(), port, printed, child, log });
             }
             line.clear();
         }
         let status = child.wait().expect("it ended");
         // The reader of stderr ends with the pipe: then all last words are there.
         reader.join().expect("read");
-        let said = log.lock().unwrap().clone();
-        Err(format!("{status}: {said}"))
+        Err(format!("{status}: {}", log.lock().unwrap()))
     }
 
     /// `host:port`.
@@ -161,11 +158,4 @@ pub fn listen(handle: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
 /// Reads and says nothing, until the other side hangs up.
 pub fn silent(mut stream: TcpStream) {
     let _ = stream.read_to_end(&mut Vec::new());
-}
-
-/// Raises this process's soft limit of open files, which servers inherit, as `run_server.sh` does:
-/// with the usual 1,024 a server says at its start that it takes fewer connections.
-pub fn raise_descriptor_limit() {
-    static RAISED: OnceLock<()> = OnceLock::new();
-    RAISED.get_or_init(|| drop(rlimit::increase_nofile_limit(65_536)));
 }

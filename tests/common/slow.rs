@@ -5,40 +5,14 @@ use super::*;
 /// Bytes that the path takes at a time: a twentieth of a second, so that it flows.
 const PIECES: u64 = 20;
 
-/// A port that leads to a server, slowly in its direction; closed when dropped.
-#[derive(Debug)]
-pub struct SlowPath {
-    pub port: u16,
-    is_over: Arc<AtomicBool>,
-}
-
-impl SlowPath {
-    pub fn to(target: u16, bytes_a_second: u64) -> SlowPath {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let path =
-            SlowPath { port: listener.local_addr().unwrap().port(), is_over: Arc::default() };
-        let is_over = Arc::clone(&path.is_over);
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                if is_over.load(Ordering::SeqCst) {
-                    return;
-                }
-                let Ok(server) = TcpStream::connect(("127.0.0.1", target)) else { continue };
-                let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
-                thread::spawn(move || carry(client, server, Some(bytes_a_second)));
-                thread::spawn(move || carry(back.0, back.1, None));
-            }
-        });
-        path
-    }
-}
-
-impl Drop for SlowPath {
-    fn drop(&mut self) {
-        self.is_over.store(true, Ordering::SeqCst);
-        // Wakes the thread that accepts.
-        let _ = TcpStream::connect(("127.0.0.1", self.port));
-    }
+/// A port that leads to a server, slowly in its direction.
+pub fn slow_path(target: u16, bytes_a_second: u64) -> u16 {
+    listen(move |client| {
+        let Ok(server) = TcpStream::connect(("127.0.0.1", target)) else { return };
+        let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
+        thread::spawn(move || carry(back.0, back.1, None));
+        carry(client, server, Some(bytes_a_second));
+    })
 }
 
 fn carry(mut from: TcpStream, mut to: TcpStream, bytes_a_second: Option<u64>) {

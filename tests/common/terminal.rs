@@ -62,30 +62,27 @@ impl Terminal {
         self.program.0.try_wait().expect("its state").is_none()
     }
 
+    fn show_more(&mut self, timeout: Duration) -> Result<(), RecvTimeoutError> {
+        let byte = self.screen.recv_timeout(timeout)?;
+        self.shown.extend((byte != b'\r').then_some(char::from(byte)));
+        Ok(())
+    }
+
     /// Waits until something was shown since the last line was typed, and it ends with `end`.
     #[track_caller]
     pub fn wait_for(&mut self, end: &str) {
         let deadline = Instant::now() + SOON;
         while !self.shown[self.typed_at..].ends_with(end) {
-            match self.screen.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(b'\r') => {}
-                Ok(byte) => self.shown.push(char::from(byte)),
-                Err(error) => panic!("never showed {end:?} ({error}): {:?}", self.shown),
-            }
+            let has_more = self.show_more(deadline.saturating_duration_since(Instant::now()));
+            assert_eq!(has_more, Ok(()), "never showed {end:?}: {:?}", self.shown);
         }
     }
 
     /// The rest of what is shown, to the end of the program.
     pub fn finish(mut self) -> String {
-        loop {
-            // A line of several commands may show nothing until the last one ends.
-            match self.screen.recv_timeout(3 * SOON) {
-                Ok(b'\r') => {}
-                Ok(byte) => self.shown.push(char::from(byte)),
-                Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => panic!("it does not end: {:?}", self.shown),
-            }
-        }
+        // A line of several commands may show nothing until the last one ends.
+        let end = repeat_with(|| self.show_more(3 * SOON)).find_map(Result::err);
+        assert_eq!(end, Some(RecvTimeoutError::Disconnected), "it does not end: {:?}", self.shown);
         let _ = self.program.0.wait();
         std::mem::take(&mut self.shown)
     }

@@ -29,18 +29,11 @@ impl Wire {
     #[track_caller]
     pub fn expect(&mut self, expected: impl AsRef<[u8]>) {
         let expected = expected.as_ref();
-        let mut bytes = vec![0; expected.len()];
-        let mut len = 0;
-        while len < bytes.len() {
-            match self.read(&mut bytes[len..]) {
-                Ok(0) => break,
-                Ok(more) => len += more,
-                Err(error) => panic!("after '{}': {error}", bytes[..len].escape_ascii()),
-            }
-        }
-        if bytes[..len] != *expected {
-            let [got, expected] = [&bytes[..len], expected].map(|it| it.escape_ascii().to_string());
-            assert_eq!(got, expected);
+        let mut bytes = Vec::with_capacity(expected.len());
+        let read = (&self.stream).take(expected.len() as u64).read_to_end(&mut bytes);
+        if bytes != expected {
+            let [got, expected] = [&bytes, expected].map(|it| it.escape_ascii().to_string());
+            assert_eq!(got, expected, "{read:?}");
         }
     }
 

@@ -18,23 +18,19 @@ fn a_get_allocates_nothing() {
     let address = listener.local_addr().unwrap();
     let socket = std::net::TcpStream::connect(address).unwrap().into();
     let mut session = Session::new(1, address, socket, address, None);
-    let (limits, mut parser, mut lines) =
-        (Limits::default(), Parser::default(), line::Parser::default());
-    let mut out = Vec::with_capacity(16 * 1024);
+    let (mut parser, mut lines) = (Parser::default(), line::Parser::default());
+    let (limits, mut out) = (Limits::default(), Vec::with_capacity(16 * 1024));
+    let requests = ["GET key", "get miss"].map(crate::common::request);
     let mut get_all = || {
-        for request in
-            [&b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n"[..], b"*2\r\n$3\r\nget\r\n$4\r\nmiss\r\n"]
-        {
-            parser.parse(request, &limits).unwrap().unwrap();
-            let command = Command::parse(parser.words(request)).unwrap();
-            let reply = Reply { out: &mut out, form: Form::Resp2 };
-            let (node, session) = (&node, &mut session);
+        let mut execute = |command: Command, form| {
+            let (node, session, reply) = (&node, &mut session, Reply { out: &mut out, form });
             Executor { node, session, reply }.execute(command).unwrap();
+        };
+        for request in &requests {
+            parser.parse(request, &limits).unwrap().unwrap();
+            execute(Command::parse(parser.words(request)).unwrap(), Form::Resp2);
         }
-        let command = lines.parse(b"GET key").unwrap();
-        let reply = Reply { out: &mut out, form: Form::Lines };
-        let (node, session) = (&node, &mut session);
-        Executor { node, session, reply }.execute(command).unwrap();
+        execute(lines.parse(b"GET key").unwrap(), Form::Lines);
     };
     // The first request makes the parsers' lists of words.
     get_all();

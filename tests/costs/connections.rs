@@ -23,9 +23,7 @@ fn idle_connections_are_held_while_others_are_served(count: usize) {
     }
     let (empty, crowded) =
         (Server::start(&[]), Server::start(&["--max-connections", &(count + 10).to_string()]));
-    for server in [&empty, &crowded] {
-        server.connect().set("k", "v");
-    }
+    [&empty, &crowded].iter().for_each(|server| server.connect().set("k", "v"));
     let resident = |server: &Server| resident_bytes(server.pid());
     let before = resident(&crowded);
     let mut idle: Vec<Wire> = (0..count).map(|_| crowded.connect()).collect();
@@ -42,15 +40,12 @@ fn idle_connections_are_held_while_others_are_served(count: usize) {
     idle.iter_mut().for_each(|wire| wire.ask("GET k\n", "v\n"));
 }
 
-#[test]
-fn a_thousand_idle_connections_are_held_while_others_are_served() {
-    idle_connections_are_held_while_others_are_served(1_000);
-}
-
-#[test]
-#[ignore = "full size: 10,000 connections"]
-fn ten_thousand_idle_connections_are_held_while_others_are_served() {
-    idle_connections_are_held_while_others_are_served(10_000);
+sizes! {
+    a_thousand_idle_connections_are_held_while_others_are_served =>
+        idle_connections_are_held_while_others_are_served(1_000);
+    #[ignore = "full size: 10,000 connections"]
+    ten_thousand_idle_connections_are_held_while_others_are_served =>
+        idle_connections_are_held_while_others_are_served(10_000);
 }
 
 /// `std` alone lets 128 connections wait. The others would try again after a second.

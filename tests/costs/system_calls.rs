@@ -11,8 +11,7 @@ struct Traced {
 impl Traced {
     fn start() -> Traced {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let mut strace = Command::new("strace");
-        strace.args(["-f", "-qq", "-e", "trace=recvfrom,sendto,read,write", "-o"]);
+        let mut strace = program("strace -f -qq -e trace=recvfrom,sendto,read,write -o");
         strace.arg(file.path()).arg(binary()).args(["server", "0"]);
         let server = Server::spawn(strace).expect("it starts");
         Traced { server, file }

@@ -9,8 +9,7 @@ const HISTORIES: u64 = if cfg!(debug_assertions) { 3_000 } else { 10_000 };
 
 /// Tries all orders of all operations that may have happened.
 fn is_linearizable(events: &[Event]) -> bool {
-    let events: Vec<Event> =
-        events.iter().copied().filter(|event| event.outcome != Outcome::Dropped).collect();
+    let events = Vec::from_iter(events.iter().copied().filter(|it| it.outcome != Outcome::Dropped));
     goes_on(&events, &mut vec![false; events.len()], None)
 }
 
@@ -23,8 +22,9 @@ fn goes_on(events: &[Event], done: &mut [bool], state: Option<u64>) -> bool {
     }
     for index in left(done) {
         let event = &events[index];
-        let is_late =
-            left(done).iter().any(|i| events[*i].end().is_some_and(|end| end < event.start));
+        if left(done).iter().any(|i| events[*i].end().is_some_and(|end| end < event.start)) {
+            continue;
+        }
         let after = match event.operation {
             Operation::Put(value) => Some(value),
             Operation::Get(value) if is_certain(event) && value != state => continue,
@@ -41,9 +41,6 @@ fn goes_on(events: &[Event], done: &mut [bool], state: Option<u64>) -> bool {
                 if allows { new } else { state }
             }
         };
-        if is_late {
-            continue;
-        }
         done[index] = true;
         let is_well = goes_on(events, done, after);
         done[index] = false;
@@ -60,9 +57,7 @@ fn disturb(events: &mut [Event], random: &mut Random) {
     let values = events.len() as u64;
     let event = &mut events[index];
     match &mut event.operation {
-        Operation::Get(value) => {
-            *value = Some(random.below(values)).filter(|value| *value > 0);
-        }
+        Operation::Get(value) => *value = Some(random.below(values)).filter(|value| *value > 0),
         Operation::Delete(Some(done)) | Operation::Change(_, _, Some(done)) => *done = !*done,
         Operation::Put(_) | Operation::Delete(None) | Operation::Change(..) => {
             match &mut event.outcome {

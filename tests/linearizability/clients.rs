@@ -1,45 +1,13 @@
 //! Clients that write and read at real servers, over TCP in RESP.
 
-use std::io::{BufReader, Write};
-use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
-
-use kvstore::client::{Response, encode, open};
-use kvstore::random::Random;
-
 use super::{Event, Only, Operation, Outcome, Recorder, Value};
+use crate::common::*;
+use kvstore::client::open;
 
 /// How long a client waits after a failure before its next operation.
 const PAUSE: Duration = Duration::from_millis(10);
 /// A server that is silent for so long counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Runs so many clients in threads while `during` runs, and returns their results. A client gets
-/// its number, and a function that says whether to go on.
-pub fn under_load<T: Send>(
-    clients: usize,
-    client: impl Fn(usize, &dyn Fn() -> bool) -> T + Sync,
-    during: impl FnOnce(),
-) -> Vec<T> {
-    struct EndOnDrop<'a>(&'a AtomicBool);
-    impl Drop for EndOnDrop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-    let is_over = AtomicBool::new(false);
-    let run = &|number| client(number, &|| !is_over.load(Ordering::Relaxed));
-    thread::scope(|scope| {
-        // Also when `during` panics: the scope waits for the clients.
-        let end = EndOnDrop(&is_over);
-        let threads = Vec::from_iter((0..clients).map(|number| scope.spawn(move || run(number))));
-        during();
-        drop(end);
-        threads.into_iter().map(|thread| thread.join().expect("no client panics")).collect()
-    })
-}
 
 /// One client, which has one connection at a time and goes to the next address when it fails. It
 /// repeats no operation: a put that is sent twice may happen twice.
@@ -154,10 +122,8 @@ impl<'a> Session<'a> {
             self.connection = Some(BufReader::new(stream));
         }
         let connection = self.connection.as_mut().expect("connected");
-        let encoded = |line: &str| encode(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
-        let requests = Vec::from_iter(commands.split("; ").map(encoded));
-        connection.get_mut().write_all(&requests.concat()).map_err(|_| Outcome::Unknown)?;
-        match requests.iter().try_fold(Response::Null, |_, _| Response::read(connection)) {
+        connection.get_mut().write_all(&request(commands)).map_err(|_| Outcome::Unknown)?;
+        match commands.split("; ").try_fold(Response::Null, |_, _| Response::read(connection)) {
             Ok(Response::Error(_, reason)) if reason.contains("not stored") => {
                 Err(Outcome::Dropped)
             }

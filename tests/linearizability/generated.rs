@@ -33,13 +33,7 @@ pub fn generate(shape: &Shape, random: &mut Random) -> History {
         free_at[client] = end + random.below(2);
         let value = 1 + number as u64 % shape.distinct_values;
         let other = 1 + random.below(shape.distinct_values.min(1 + number as u64));
-        let kinds = if shape.changes {
-            9
-        } else if shape.deletes {
-            5
-        } else {
-            4
-        };
+        let kinds = if shape.changes { 9 } else { 4 + u64::from(shape.deletes) };
         let operation = match random.below(kinds) {
             0 | 1 => Operation::Get(None),
             2 | 3 => Operation::Put(value),

@@ -9,5 +9,5 @@ mod clients;
 mod recorder;
 
 pub use checker::*;
-pub use clients::{Session, under_load, value_of};
+pub use clients::{Session, value_of};
 pub use recorder::Recorder;

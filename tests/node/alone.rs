@@ -37,8 +37,7 @@ fn expect_refusals(wire: &mut Wire, peer: u16) {
 
 #[test]
 fn a_node_counts_until_it_has_a_peer_and_then_says_why_not() {
-    let first = Server::start(&[]);
-    let mut wire = first.connect();
+    let (first, mut wire) = connected(&[]);
     wire.check(COMMANDS);
     // Begun alone, and ended beside a peer.
     wire.check("WATCH b; MULTI; INCR b -> +OK; +OK; +QUEUED");
@@ -61,7 +60,7 @@ fn a_node_counts_until_it_has_a_peer_and_then_says_why_not() {
 /// The peer has not answered yet, but it may be running, and write.
 #[test]
 fn a_node_that_was_started_with_a_peer_does_not_count() {
-    let server = Server::start(&[&format!("--peer=localhost:{}", free_port())]);
+    let server = Node::memory().peer(free_port()).start();
     server.connect().check("INCR n -> -ERR a node with peers such as…");
 }
 

@@ -126,7 +126,7 @@ fn a_backup_brings_back_what_was_exported_or_is_refused() {
 #[test]
 fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
     require!(have_redis());
-    let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start());
+    let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start(&[]));
     // All lengths are even, so no value expires.
     let mut data: Data =
         (0..2_000).map(|i| ((0, format!("key {i}").into()), vec![b'v'; 2 * i])).collect();
@@ -147,7 +147,7 @@ fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
 #[test]
 fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
     require!(have_redis());
-    let (redis, ours) = (Redis::start(), Server::start(&[]));
+    let (redis, ours) = (Redis::start(&[]), Server::start(&[]));
     let mut wire = Wire::connect(redis.port);
     wire.check("SET session v PXAT 9999999999999; RPUSH list a -> +OK; :1");
     wire.check("SELECT 1; SET other v -> +OK; +OK");
@@ -160,17 +160,16 @@ fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
 
 #[test]
 fn an_export_asks_for_values_and_their_expiry_together() {
-    let server = Server::start(&[]);
+    let (server, mut wire) = connected(&[]);
     fill(&server, &numbered(1_000, b"it"));
-    let mut wire = server.connect();
     wire.check("SET session v PXAT 9999999999999 -> +OK");
     let before = wire.number("total_commands_processed");
     let stream = run_kvstore(format!("export 127.0.0.1 {}", server.port)).success();
     assert!(wire.number("total_commands_processed") - before < 100, "not for each key alone");
     assert_eq!(stream.matches("\r\nSET\r\n").count(), 1_001);
     assert_eq!(stream.matches("\r\nPXAT\r\n$13\r\n9999999999999\r\n").count(), 1);
-    let (request, reply) =
-        ("MGETPXAT session 1 none", "['v', :9999999999999, 'it', :-1, nil, :-2]");
+    let request = "MGETPXAT session 1 none";
+    let reply = "['v', :9999999999999, 'it', :-1, nil, :-2]";
     wire.check(&format!("{request} -> {reply}"));
     wire.check(&format!("MULTI; {request}; EXEC -> +OK; +QUEUED; [{reply}]"));
 }
@@ -220,15 +219,15 @@ fn an_export_refuses_a_terminal() {
 
 #[test]
 fn a_restore_leaves_out_what_has_expired_and_says_what_it_replaces() {
-    let server = Server::start(&[]);
-    server.connect().set("setting", "dark");
+    let (server, mut wire) = connected(&[]);
+    wire.set("setting", "dark");
     // An export of 0.3 has neither a beginning nor an end.
     let old = resp(&[b"SET", b"session", b"old", b"PXAT", b"1700000000000"]);
     let backup = [old, export(server.port, false)].concat();
-    server.connect().set("session", "of today");
+    wire.set("session", "of today");
     let summary = "keys written: 1 (replaced: 1), left out because they expired: 1\n";
     restore(&server, &backup).expect(0, "…", summary);
-    server.connect().expect_value("session", "of today");
+    wire.expect_value("session", "of today");
 }
 
 #[test]

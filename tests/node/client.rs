@@ -26,10 +26,6 @@ fn fake(answer: impl Fn(TcpStream) + Clone + Send + 'static) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn silent_server() -> String {
-    fake(silent)
-}
-
 /// A server that closes the connection instead of its first reply, and its count of requests.
 fn forgetful_server() -> (String, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
@@ -139,8 +135,8 @@ fn the_shell_survives_its_server_and_fails_over() {
 #[test]
 fn a_silent_server_counts_as_lost() -> Result<()> {
     let server = Server::start(&[]);
-    let (silent, other) = (silent_server(), server.address());
-    let new_client = || connect(&[&silent, &silent_server(), &other], None, SHORT);
+    let (silent, also_silent, other) = (fake(silent), fake(silent), server.address());
+    let new_client = || connect(&[&silent, &also_silent, &other], None, SHORT);
     // A read is sent to each in turn.
     let mut client = new_client()?;
     assert_eq!((client.get("k")?, client.address()), (None, &*other));
@@ -160,7 +156,7 @@ fn a_silent_server_counts_as_lost() -> Result<()> {
 
 #[test]
 fn if_all_servers_are_silent_each_is_asked_once_and_named() {
-    let (first, second, start) = (silent_server(), silent_server(), Instant::now());
+    let (first, second, start) = (fake(silent), fake(silent), Instant::now());
     let error = connect(&[&first, &second], None, SHORT).unwrap().get("k").unwrap_err().to_string();
     assert!(error.contains(&first) && error.contains(&second), "{error}");
     assert!(start.elapsed() < 30 * SHORT, "each was asked once");

@@ -34,8 +34,8 @@ fn hiredis() {
     require!(have("cc", "gcc") && have_library(&header, "libhiredis-dev"));
     let folder = tempfile::tempdir().expect("a folder");
     let program = folder.path().join("hiredis");
-    run(Command::new("cc").arg("-o").arg(&program).arg(script("hiredis.c")).arg("-lhiredis"), "")
-        .success();
+    let mut cc = Command::new("cc");
+    run(cc.arg("-o").arg(&program).arg(script("hiredis.c")).arg("-lhiredis"), "").success();
     drive(&[program.as_ref()]);
 }
 

@@ -70,8 +70,7 @@ fn redis_cli_stat_shows_a_line_per_interval() {
     let server = Server::start(&[]);
     server.connect().check("MSET a 1 b 2 -> +OK");
     // Without a terminal it would collect its lines before it prints them: stdbuf.
-    let mut stat = Command::new("stdbuf");
-    stat.args(["-oL", "redis-cli", "--stat", "-i", "0.1", "-p", &server.port.to_string()]);
+    let mut stat = program(format!("stdbuf -oL redis-cli --stat -i 0.1 -p {}", server.port));
     let mut stat = Program(spawn(&mut stat));
     // Keys, memory, clients and blocked clients. At first, the client above may still count.
     let is_right = |row: &String| matches!(words(row)[..], ["2", mem, "1", "0", ..] if mem != "0B");
@@ -83,7 +82,7 @@ fn redis_cli_stat_shows_a_line_per_interval() {
 #[ignore = "drives a program that a base system lacks"]
 fn redis_cli_with_right_wrong_and_no_password() {
     require!(have_redis());
-    let server = server_with_password();
+    let server = Server::with_password(PASSWORD, &[]);
     for version in ["-2", "-3"] {
         let cli = |arguments: &str| redis_cli(server.port, &format!("{version} {arguments}"), "");
         cli(&format!("-a '{PASSWORD}' set k v")).expect(0, "OK\n", "…");
@@ -99,7 +98,7 @@ fn redis_cli_with_right_wrong_and_no_password() {
 #[ignore = "drives a program that a base system lacks"]
 fn redis_benchmark_with_and_without_pipelining() {
     require!(have_redis());
-    let (open, closed) = (Server::start(&[]), server_with_password());
+    let (open, closed) = (Server::start(&[]), Server::with_password(PASSWORD, &[]));
     for (server, options) in [
         (&open, "-P 1"),
         (&open, "-P 16"),
@@ -135,7 +134,7 @@ fn ask(port: u16, password: &str, version: u8, request: &str) -> RedisResult<Val
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn the_redis_crate() -> RedisResult<()> {
-    let (open, closed) = (Server::start(&[]), server_with_password());
+    let (open, closed) = (Server::start(&[]), Server::with_password(PASSWORD, &[]));
     for version in [2, 3] {
         use_the_crate(&mut connect(open.port, "", version)?)?;
         use_the_crate(&mut connect(closed.port, PASSWORD, version)?)?;
@@ -207,7 +206,7 @@ fn the_answers_about_a_cluster_have_the_shapes_of_redis() {
         EVAL 'return 1' many a; EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 3 a; GET a b; \
         PING a; NOSUCH a";
     require!(have_redis());
-    let redis = Redis::start_with(&["--cluster-enabled", "yes"]);
+    let redis = Redis::start(&["--cluster-enabled", "yes"]);
     let server = Server::start(&["--redis-cluster"]);
     let mut wire = Wire::connect(redis.port);
     wire.check("CLUSTER ADDSLOTSRANGE 0 16383 -> +OK");

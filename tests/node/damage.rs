@@ -67,9 +67,8 @@ fn folders_of_other_machines_are_checked_and_those_without_fsync_are_named() {
     require!(have("strace", "strace"));
     let folder = stored();
     let traced = |folder: &Path, options: &str| {
-        let mut strace = Command::new("strace");
-        strace.args(["-f", "-P"]).arg(folder).arg("-P").arg(folder.join("lock"));
-        strace.args(options.split(' ')).arg(binary());
+        let mut strace = program(format!("strace -f {options} -P"));
+        strace.arg(folder).arg("-P").arg(folder.join("lock")).arg(binary());
         strace.args(["server", "0", "--data-dir"]).arg(folder);
         strace
     };
@@ -247,16 +246,11 @@ fn small_disk(size: u32, live: usize, mib: usize) {
     (mib - live..mib).for_each(|number| server.connect().expect_value(key(number), value(number)));
 }
 
-#[test]
-#[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
-fn a_disk_of_three_times_the_live_data_is_enough() {
-    small_disk(112, 30, 200);
-}
-
-#[test]
-#[ignore = "full size: two gigabytes are written"]
-fn a_disk_of_three_times_the_live_data_is_enough_full_size() {
-    small_disk(400, 120, 2_000);
+sizes! {
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_disk_of_three_times_the_live_data_is_enough => small_disk(112, 30, 200);
+    #[ignore = "full size: two gigabytes are written"]
+    a_disk_of_three_times_the_live_data_is_enough_full_size => small_disk(400, 120, 2_000);
 }
 
 /// Its directory was moved away, and another server was started at the same path.
@@ -315,8 +309,7 @@ fn a_log_that_is_removed_or_emptied_under_a_server_is_written_again() {
 fn a_disk_that_does_not_answer_makes_the_node_not_ready() {
     require!(have("strace", "strace"));
     let server = Node::disk().start();
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync"]);
+    let mut strace = program("strace -f -qq -o /dev/null -e trace=fdatasync");
     strace.args(["-e", "inject=fdatasync:delay_enter=8000000", "-p", &server.pid().to_string()]);
     let strace = Program(strace.spawn().unwrap());
     wait_until("the disk stalls", || {

@@ -58,13 +58,11 @@ fn both_replication_modes_carry_all_databases() {
 /// Programs ask for the empty key, and remove it with others.
 #[test]
 fn the_empty_key_is_a_key_as_any_other() {
-    let (cluster, alone) = (RaftCluster::start(2, &[]), Server::start(&[]));
+    let (cluster, alone) = (RaftCluster::start(2, &[]), Node::memory().start());
     let transcript = "
         MSET a 1 b 2; GET ''; MGET a ''; DEL a '' -> +OK; nil; ['1', nil]; :1
         MULTI; DEL ''; GET ''; TTL ''; GET b      -> +OK; +QUEUED; +QUEUED; +QUEUED; +QUEUED
         EXEC                                      -> [:0, nil, :-2, '2']
         SET '' v; GET ''; DBSIZE; KEYS ''; DEL '' -> +OK; 'v'; :2; ['']; :1";
-    for server in cluster.nodes.iter().map(|node| node.server()).chain([&alone]) {
-        server.connect().check(transcript);
-    }
+    cluster.running().chain([&alone]).for_each(|node| node.connect().check(transcript));
 }

@@ -287,15 +287,12 @@ fn kill_under_load(policy: &str, rounds: u64, longest_ms: u64) {
 
 const POLICIES: [&str; 3] = ["always", "everysec", "never"];
 
-#[test]
-fn kill_9_under_load_loses_nothing_acknowledged() {
-    POLICIES.iter().for_each(|policy| kill_under_load(policy, 2, 400));
-}
-
-#[test]
-#[ignore = "full size: 30 rounds for each policy"]
-fn kill_9_under_load_loses_nothing_acknowledged_full_size() {
-    POLICIES.iter().for_each(|policy| kill_under_load(policy, 30, 2_500));
+sizes! {
+    kill_9_under_load_loses_nothing_acknowledged =>
+        POLICIES.iter().for_each(|policy| kill_under_load(policy, 2, 400));
+    #[ignore = "full size: 30 rounds for each policy"]
+    kill_9_under_load_loses_nothing_acknowledged_full_size =>
+        POLICIES.iter().for_each(|policy| kill_under_load(policy, 30, 2_500));
 }
 
 // ---- A disk that is full ----
@@ -407,13 +404,9 @@ fn compaction_under_load(clients: u64, writes: u64) {
     const KEYS: u64 = 20;
     let mut server = Node::disk().with(&["--fsync=never"]).start();
     let value = |number| format!("{number}:{}", "x".repeat(20_000));
-    thread::scope(|scope| {
-        for client in 0..clients {
-            let mut wire = server.connect();
-            let write =
-                move |number| wire.set(format!("{client}:{}", number % KEYS), value(number));
-            scope.spawn(move || (0..writes).for_each(write));
-        }
+    in_threads(clients as usize, |client| {
+        let mut wire = server.connect();
+        (0..writes).for_each(|at| wire.set(format!("{client}:{}", at % KEYS), value(at)));
     });
     // The last compaction may end after the last write.
     let most = 3 * clients * KEYS * 20_100 + (128 << 20);
@@ -430,13 +423,8 @@ fn compaction_under_load(clients: u64, writes: u64) {
     }
 }
 
-#[test]
-fn compaction_loses_nothing_while_clients_write() {
-    compaction_under_load(10, 400);
-}
-
-#[test]
-#[ignore = "full size: 50 clients"]
-fn compaction_loses_nothing_while_50_clients_write() {
-    compaction_under_load(50, 1_000);
+sizes! {
+    compaction_loses_nothing_while_clients_write => compaction_under_load(10, 400);
+    #[ignore = "full size: 50 clients"]
+    compaction_loses_nothing_while_50_clients_write => compaction_under_load(50, 1_000);
 }

@@ -54,9 +54,9 @@ fn a_line_has_a_limit() {
 
 #[test]
 fn a_full_store_is_full_after_a_restart() {
-    let (directory, value) = (tempfile::tempdir().unwrap(), "x".repeat(100_000));
+    let (mut server, value) = (Node::disk().with(&["--max-memory=1MiB"]), "x".repeat(100_000));
     for (run, room) in [("first", 10), ("second", 0)] {
-        let server = disk::start(directory.path(), &["--max-memory", "1MiB"]);
+        server.restart();
         let is_refused = |key| server.connect().query(&format!("SET {run}{key} {value}")) != "+OK";
         assert_eq!((0..20).position(is_refused), Some(room));
     }
@@ -214,8 +214,7 @@ fn failing_accepts_neither_spin_nor_end_the_process() {
     let mut server = Server::start(&[]);
     let (mut held, pid) = (server.connect(), server.pid());
     let limit_files = |count: usize| {
-        let arguments = [format!("--pid={pid}"), format!("--nofile={count}:20000")];
-        run(Command::new("prlimit").args(arguments), "").success();
+        run(&mut program(format!("prlimit --pid={pid} --nofile={count}:20000")), "").success();
     };
     held.ask("PING\n", "PONG\n");
     limit_files(descriptors(pid));
@@ -283,8 +282,7 @@ fn http_and_its_imitations_reach_no_other_parser() {
 
 #[test]
 fn garbage_on_one_connection_never_harms_another() {
-    let mut server = Server::start(&[]);
-    let mut good = server.connect();
+    let (mut server, mut good) = connected(&[]);
     good.set("k", "v");
     let mut random = Random(1);
     let mut garbage = || -> Vec<u8> { (0..2_000).map(|_| random.draw() as u8).collect() };
@@ -312,17 +310,13 @@ fn long_key_in_shard_5(len: usize, from: usize) -> Vec<u8> {
     (from * 10_000..).map(key).find(is_there).expect("the numbers do not end")
 }
 
-#[test]
-#[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
-fn a_pattern_that_takes_long_delays_no_other_client_and_ends() {
-    list_with_a_nasty_pattern(4, "[]");
-}
+const TOO_SLOW: &str = "-ERR the pattern takes too long with these keys; use SCAN with MATCH";
 
-#[test]
-#[ignore = "full size: 1,000 million comparisons"]
-fn a_pattern_that_takes_too_long_is_refused() {
-    let refusal = "-ERR the pattern takes too long with these keys; use SCAN with MATCH";
-    list_with_a_nasty_pattern(60, refusal);
+sizes! {
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_pattern_that_takes_long_delays_no_other_client_and_ends => list_with_a_nasty_pattern(4, "[]");
+    #[ignore = "full size: 1,000 million comparisons"]
+    a_pattern_that_takes_too_long_is_refused => list_with_a_nasty_pattern(60, TOO_SLOW);
 }
 
 /// Lists keys that take 20 million comparisons each, while another client reads a key of the same

@@ -72,8 +72,7 @@ fn info_and_peers_end_with_an_empty_line() {
     let (server, mut wire) = connected(&[]);
     wire.send("INFO server\nPEERS\nPING\n");
     assert_eq!(wire.line(), "# Server");
-    let fields: Vec<String> =
-        std::iter::from_fn(|| Some(wire.line()).filter(|line| !line.is_empty())).collect();
+    let fields = Vec::from_iter(repeat_with(|| wire.line()).take_while(|line| !line.is_empty()));
     assert!(fields.contains(&format!("tcp_port:{}", server.port)), "{fields:?}");
     assert_eq!((wire.line().as_str(), wire.line().as_str()), ("", "PONG"));
 }
@@ -104,8 +103,7 @@ fn nc_can_talk_to_it() {
         return skip("this nc has no option -N (Debian: netcat-openbsd)");
     }
     let server = Server::start(&[]);
-    let mut nc = Command::new("nc");
-    nc.args(["-N", "127.0.0.1", &server.port.to_string()]);
+    let mut nc = program(format!("nc -N 127.0.0.1 {}", server.port));
     run(&mut nc, "PUT greeting hello world\nGET greeting\n").expect(0, "OK\nhello world\n", "");
 }
 

@@ -92,6 +92,9 @@ fn a_wrong_variable_is_named_as_such() {
         MAX_CONNECTIONS=-5 server 0 -> for 'KVSTORE_MAX_CONNECTIONS, a variable of the environment':
         IDLE_TIMEOUT=x server 0 -> for 'KVSTORE_IDLE_TIMEOUT, a variable of the environment': not a
         PEER=localhost server 0         -> invalid value 'localhost' for 'KVSTORE_PEER, a variable
+        PEER=nonsense server 0 --check  -> invalid value 'nonsense' for 'KVSTORE_PEER, a variable
+        ADVERTISE=0.0.0.0:1 server 0 --check -> '0.0.0.0:1' for 'KVSTORE_ADVERTISE, a variable
+        'CLUSTER=a b' server 0 --check  -> invalid value 'a b' for 'KVSTORE_CLUSTER, a variable
         INSECURE=maybe server 0         -> invalid value 'maybe' for 'KVSTORE_INSECURE, a variable
         DATA_DIR=data\r server 0        -> save that with Unix line ends
         ALSO=x client localhost 1 PING  -> invalid value 'x' for 'KVSTORE_ALSO, a variable
@@ -99,9 +102,9 @@ fn a_wrong_variable_is_named_as_such() {
         FSYNC=always server 0 --fsync bad -> invalid value 'bad' for '--fsync <POLICY>'
         FSYNC=always server 0 --fsync=bad -> invalid value 'bad' for '--fsync <POLICY>'";
     for (line, message) in steps(table) {
-        let (variable, arguments) = line.split_once(' ').unwrap();
-        let (name, value) = variable.split_once('=').unwrap();
-        let output = run(kvstore(arguments).env(format!("KVSTORE_{name}"), value), "");
+        let words = words(line);
+        let (name, value) = words[0].split_once('=').unwrap();
+        let output = run(kvstore("").args(&words[1..]).env(format!("KVSTORE_{name}"), value), "");
         output.expect(2, "…", &format!("…{message}…"));
     }
 }

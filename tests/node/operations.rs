@@ -62,7 +62,7 @@ fn request(random: &mut Random, sequence: u64) -> String {
 /// Calls a test with the ports of a Redis and of a node that executes every command.
 fn with_redis_and_node(test: impl FnOnce([u16; 2])) {
     require!(have_redis());
-    let (redis, server) = (Redis::start(), Node::raft().with(&["--fsync=never"]).start());
+    let (redis, server) = (Redis::start(&[]), Node::raft().with(&["--fsync=never"]).start());
     test([redis.port, server.port]);
 }
 
@@ -92,16 +92,12 @@ fn compare(ports: [u16; 2], sequences: u64) {
     }
 }
 
-#[test]
-#[ignore = "compares with a real Redis"]
-fn replies_are_those_of_redis() {
-    with_redis_and_node(|ports| compare(ports, 1_000));
-}
-
-#[test]
-#[ignore = "full size"]
-fn replies_are_those_of_redis_in_100_000_sequences() {
-    with_redis_and_node(|ports| compare(ports, 100_000));
+sizes! {
+    #[ignore = "compares with a real Redis"]
+    replies_are_those_of_redis => with_redis_and_node(|ports| compare(ports, 1_000));
+    #[ignore = "full size"]
+    replies_are_those_of_redis_in_100_000_sequences =>
+        with_redis_and_node(|ports| compare(ports, 100_000));
 }
 
 /// Commands of the table that are not compared below.

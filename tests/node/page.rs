@@ -276,10 +276,9 @@ fn a_node_that_was_never_started_is_no_alarm() {
 #[ignore = "drives a browser"]
 fn the_page_shows_the_last_minutes_fits_a_phone_and_notices_a_dead_node() {
     let Some(browser) = Browser::start() else { return };
-    let mut server = Server::start(&[]);
+    let (mut server, mut wire) = connected(&[]);
     // The load is over before the page is opened: its charts begin with the last minutes all the
     // same.
-    let mut wire = server.connect();
     (0..50).for_each(|i| wire.ask(format!("PUT key{i} v\nGET key{i}\n"), "OK\nv\n"));
     wait_until("the history has the load", || {
         let history = http::get(&server, "/status.json").json()["history"].take();
@@ -330,8 +329,7 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     browser.wait_for_text(&name("Heal"), "Heal");
     // By keyboard, too: the button stays, and keeps the focus.
     browser.press_enter(&name("Heal"));
-    wait_for(second, third.port, "live");
-    wait_for(third, second.port, "live");
+    wait_until_linked([second, third]);
     browser.wait_until("document.activeElement.textContent === 'Cut'");
     // Both ends log it.
     browser.wait_until("at('events').textContent.split(' is not cut off any more').length === 3");
@@ -364,7 +362,7 @@ const COVERED: &str = "
 #[ignore = "drives a browser"]
 fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
     let Some(browser) = Browser::start() else { return };
-    let first = Server::start(&["--enable-fault-injection"]);
+    let first = Server::start(&[FAULTS]);
     let _others = [(); 4].map(|()| Node::memory().with(&[FAULTS]).peer(first.port).start());
     browser.open(first.port);
     browser.wait_until("document.querySelectorAll('#links button').length === 10");
@@ -424,12 +422,12 @@ fn a_class_sees_a_partition_and_which_write_is_lost() {
 #[ignore = "drives a browser"]
 fn a_class_sees_an_election_and_that_the_minority_refuses() {
     let Some(browser) = Browser::start() else { return };
-    let cluster = RaftCluster::start(3, &["--enable-fault-injection"]);
+    let cluster = RaftCluster::start(3, &[FAULTS]);
     let old = cluster.leader();
-    browser.open(cluster.nodes[old].port);
+    browser.open(cluster[old].port);
     let leads = |address: &str| format!("3 of 3 nodes answer. {address} leads.");
-    browser.wait_for_text("#summary", &leads(&cluster.nodes[old].address()));
-    browser.wait_for_text(".node.leader b", &cluster.nodes[old].address());
+    browser.wait_for_text("#summary", &leads(&cluster[old].address()));
+    browser.wait_for_text(".node.leader b", &cluster[old].address());
     browser.click("#election-lab");
     do_step(&browser, "Leader election lab, step 1 of 5", "Who leads?");
     do_step(&browser, "Leader election lab, step 2 of 5", "The leader is cut off");
@@ -468,7 +466,6 @@ fn keys_are_sorted_and_shown_in_pages() {
 #[ignore = "makes a picture, on ports 8080 to 8082"]
 fn the_picture_of_the_readme() {
     let Some((browser, path)) = Browser::start().zip(std::env::var_os("PICTURE")) else { return };
-    let directory = tempfile::tempdir().unwrap();
     let mut nodes = [8080, 8081, 8082].map(|port| {
         let node = Node::raft().at(port).with(&[FAULTS]);
         if port == 8080 { node } else { node.peer(8080) }.start()
@@ -488,11 +485,9 @@ fn the_picture_of_the_readme() {
     let command =
         json!({ "cmd": "Page.captureScreenshot", "params": { "format": "png", "clip": clip } });
     let picture = browser.call("POST", "/goog/cdp/execute", &command)["data"].clone();
-    let text = directory.path().join("picture");
-    fs::write(&text, picture.as_str().unwrap()).unwrap();
-    let mut decode = Command::new("base64");
-    decode.arg("-d").arg(text).stdout(fs::File::create(path).unwrap());
-    assert!(decode.status().unwrap().success());
+    let text = file_with(picture.as_str().unwrap());
+    let target = fs::File::create(path).unwrap();
+    assert!(program("base64 -d").arg(text.path()).stdout(target).status().unwrap().success());
 }
 
 #[test]

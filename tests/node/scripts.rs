@@ -5,10 +5,8 @@ use crate::common::*;
 /// Whole scripts, each with the rest of its request.
 fn scripts() -> Vec<Vec<&'static str>> {
     let scripts = include_str!("scripts.lua").split("\n-- EVAL ").skip(1);
-    let scripts = scripts.map(|text| text.split_once('\n').unwrap());
-    scripts
-        .map(|(rest, script)| ["EVAL", script].into_iter().chain(rest.split(' ')).collect())
-        .collect()
+    let request = |(rest, script)| [vec!["EVAL", script], Vec::from_iter(str::split(rest, ' '))];
+    scripts.map(|text| request(text.split_once('\n').unwrap()).concat()).collect()
 }
 
 /// The replies of this server and of Redis to a request.
@@ -84,7 +82,7 @@ fn generated(part: &str, depth: u64, random: &mut Random) -> String {
 fn generated_scripts_have_the_results_of_redis() {
     const RESULT: &str = "return { show(E), show(a), show(b), show(t), show(t.x) }";
     require!(have_redis());
-    let (server, redis) = (Server::start(&[]), Redis::start());
+    let (server, redis) = (Server::start(&[]), Redis::start(&[]));
     let mut wires = [server.connect(), Wire::connect(redis.port)];
     let (mut random, mut errors) = (Random(seed_or(1)), 0);
     let rounds = if cfg!(debug_assertions) { 1_000 } else { 5_000 };
@@ -106,7 +104,7 @@ fn generated_scripts_have_the_results_of_redis() {
 #[test]
 fn scripts_have_the_results_of_redis() {
     require!(have_redis());
-    let (server, redis) = (Server::start(&[]), Redis::start());
+    let (server, redis) = (Server::start(&[]), Redis::start(&[]));
     let mut wires = [server.connect(), Wire::connect(redis.port)];
     let mut compare = |request: &[&str]| {
         let [ours, theirs] = replies(&mut wires, request);
@@ -241,10 +239,9 @@ fn unsupported_syntax_is_named_and_unbounded_scripts_are_stopped() {
 fn scripts_of_many_clients_lose_no_count() {
     let server = Server::start(&[]);
     let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
-    thread::scope(|scope| {
-        for mut wire in [(); 8].map(|()| server.connect()) {
-            scope.spawn(move || assert!((0..200).all(|_| eval(&mut wire, script, &[]) == "nil")));
-        }
+    in_threads(8, |_| {
+        let mut wire = server.connect();
+        assert!((0..200).all(|_| eval(&mut wire, script, &[]) == "nil"));
     });
     server.connect().expect_value("key", "1600");
 }

@@ -136,8 +136,7 @@ fn one_command_prints_the_bare_result() {
 
 #[test]
 fn a_password_comes_from_a_file_or_the_environment() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "secret word\n").unwrap();
+    let file = file_with("secret word\n");
     let option = ["--password-file", file.path().to_str().unwrap()];
     let server = Server::start(&option);
     let words = ["localhost", &server.port.to_string(), "DBSIZE"];

@@ -102,13 +102,12 @@ fn a_server_listens_on_both_loopback_addresses() {
 #[test]
 fn a_start_waits_for_the_port_of_a_process_that_ends() {
     let before = TcpListener::bind("127.0.0.1:0").unwrap();
-    let configuration =
-        Configuration { port: before.local_addr().unwrap().port(), ..Configuration::default() };
+    let port = before.local_addr().unwrap().port();
     thread::spawn(move || {
         thread::sleep(Duration::from_millis(100));
         drop(before);
     });
-    NodeServer::start(kvstore::node::Node::new(configuration)).expect("the port is free soon");
+    in_process(|configuration| configuration.port = port);
 }
 
 /// Fails unless `--check` and a start both fail for the same reason, which contains these words.
@@ -159,8 +158,7 @@ fn a_shutdown_returns_when_the_server_has_ended() {
     let options = ["--data-dir", folder.path().to_str().unwrap(), "--cluster", "stop"];
     let mut first = Server::start(&options);
     let second = Node::memory().with(&["--cluster", "stop"]).peer(first.port).start();
-    first.connect().set("name", "Dylan");
-    wait_for_value(&second, "name", Some("Dylan"));
+    replicate(&first, "SET name Dylan", &second);
     first.connect().set("last", vec![b'x'; 20 * MIB]);
     run_client(first.port, "SHUTDOWN").expect(0, "OK\n", "…");
     second.connect().check(&format!("STRLEN last -> :{}", 20 * MIB));

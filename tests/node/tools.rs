@@ -63,7 +63,7 @@ fn at_a_fixed_rate_a_stall_is_seen_by_all_requests_that_it_delayed() {
 #[ignore = "compares with a real Redis"]
 fn a_bench_compares_with_a_real_redis() {
     require!(have_redis());
-    let (server, redis) = (Server::start(&[]), Redis::start());
+    let (server, redis) = (Server::start(&[]), Redis::start(&[]));
     let other = format!("127.0.0.1:{}", redis.port);
     let options = format!("--seconds 1 --rounds 2 --keys 100 --reads 0 --compare {other}");
     let table = run(&mut bench(&server, &options), "").success();
@@ -97,9 +97,8 @@ fn a_bench_ends_when_another_client_writes_its_keys() {
 #[test]
 fn a_bench_spreads_over_nodes_and_prints_json() {
     let nodes = [Server::start(&[]), Server::start(&[])];
-    let options = "--seconds 1 --rounds 2 --keys 10 --rate 500 --json";
-    let printed =
-        run(bench(&nodes[0], options).args(["--also", &nodes[1].address()]), "").success();
+    let options = "--seconds 1 --rounds 2 --keys 10 --rate 500 --json --also";
+    let printed = run(bench(&nodes[0], options).arg(nodes[1].address()), "").success();
     let servers: serde_json::Value = serde_json::from_str(&printed).unwrap();
     let rounds = servers[0]["total"]["requests_per_second"].as_array().unwrap();
     assert!(rounds.len() == 2 && rounds[0].as_f64().unwrap() > 0.0, "{servers}");
@@ -140,8 +139,7 @@ print(json.dumps(values))";
 #[test]
 fn promtool_has_nothing_to_say_about_the_metrics() {
     require!(have("promtool", "prometheus"));
-    let first = Server::start(&[]);
-    let second = Server::start(&["--peer", &first.address()]);
+    let [_first, second] = in_memory(&[]);
     // With rows for a peer.
     let metrics = || http::get(&second, "/metrics").text();
     wait_until("the nodes are peers", || metrics().contains("kvstore_replication_up{"));
@@ -194,9 +192,8 @@ fn redis_exporter_finds_true_figures() {
 
 #[test]
 fn a_trace_follows_one_write_through_two_nodes() {
-    let traced = |node: Node| node.env("RUST_LOG", "kvstore=trace");
-    let [server, peer] =
-        linked([Node::disk().with(&["--fsync=always"]), Node::memory()].map(traced));
+    let nodes = [Node::disk().with(&["--fsync=always"]), Node::memory()];
+    let [server, peer] = linked(nodes.map(|node| node.env("RUST_LOG", "kvstore=trace")));
     server.connect().ask("PUT name Dylan\n", "OK\n");
     server.wait_for_log(" acknowledged ");
     peer.wait_for_log("merged 1 records from a peer");

@@ -35,9 +35,7 @@ fn unauthenticated_clients_forge_no_line_of_the_log_and_fill_no_disk() {
         let word = |word: &'static str| if word == "ADDRESS" { address } else { word.as_bytes() };
         resp(&words.split(' ').map(word).collect::<Vec<_>>())
     };
-    let refused = |address: &[u8]| {
-        let _ = server.connect().stream.write_all(&hello(address));
-    };
+    let refused = |address: &[u8]| drop(server.connect().stream.write_all(&hello(address)));
     refused(forged);
     // What it says is not repeated at all.
     server.wait_for_log("refused the peer '127.0.0.1'");
@@ -55,11 +53,10 @@ fn unauthenticated_clients_forge_no_line_of_the_log_and_fill_no_disk() {
 
 #[test]
 fn a_connection_that_was_a_peers_leaves_no_descriptor_behind() {
-    let server = Server::start(&[]);
+    let (server, mut control) = connected(&[]);
     let descriptors = || descriptors(server.pid());
     let in_memory = "0000000000000001 memory 1 localhost:1 eventual - anyone";
     let hello = |id: u64| format!("PEER HELLO 2 kvstore {id:016x} {in_memory}");
-    let mut control = server.connect();
     control.query(&hello(1));
     let before = descriptors();
     for id in 2..60 {

@@ -112,7 +112,13 @@ pub fn replicate(from: &Server, command: &str, to: &Server) {
 /// Waits until the peer at a port is in this state.
 #[track_caller]
 pub fn wait_for(server: &Server, port: u16, state: &str) {
-    wait_for_text(&format!(" state={state}"), || row(server, port).unwrap_or_default());
+    wait_for_row(server, port, &format!(" state={state}"));
+}
+
+/// Waits until `PEERS` says this of the peer at a port.
+#[track_caller]
+pub fn wait_for_row(server: &Server, port: u16, part: &str) -> String {
+    wait_for_text(part, || row(server, port).unwrap_or_default())
 }
 
 #[track_caller]

@@ -90,10 +90,10 @@ impl Node {
         node.with(&["--bind=0.0.0.0", "--insecure", &advertise])
     }
 
-    /// Other nodes reach it by a path of so many bytes a second.
-    pub fn behind_slow_path(self, bytes_a_second: u64) -> (Node, SlowPath) {
-        let path = SlowPath::to(self.port, bytes_a_second);
-        (self.with(&[&format!("--advertise=localhost:{}", path.port)]), path)
+    /// Other nodes reach it by a path of so many bytes a second. Also returns the path's port.
+    pub fn behind_slow_path(self, bytes_a_second: u64) -> (Node, u16) {
+        let path = slow_path(self.port, bytes_a_second);
+        (self.with(&[&format!("--advertise=localhost:{path}")]), path)
     }
 
     pub fn start(mut self) -> Node {
@@ -201,10 +201,6 @@ impl Node {
         self.server.is_some()
     }
 
-    pub fn server(&self) -> &Server {
-        self.server.as_ref().expect("it was started")
-    }
-
     /// Hands the process over to the caller.
     pub fn take(&mut self) -> Server {
         self.server.take().expect("it was started")
@@ -215,7 +211,7 @@ impl Deref for Node {
     type Target = Server;
 
     fn deref(&self) -> &Server {
-        self.server()
+        self.server.as_ref().expect("it was started")
     }
 }
 
