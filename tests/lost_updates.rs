@@ -3,14 +3,10 @@
 
 mod common;
 
-use common::cluster::{Node, get, in_memory};
-use common::measure::one_of_three;
-use common::{SOON, poll};
+use common::*;
 use redis::cluster::ClusterClient;
 use redis::{Commands, ConnectionLike};
 use std::hash::{BuildHasher, RandomState};
-use std::thread;
-use std::time::Duration;
 
 /// The experiment of the page on balancing: 50 clients read a counter, one of 100, and write it
 /// back with one more, each up to 100 times a second. A client that has several connections picks
@@ -23,20 +19,16 @@ fn lost_updates<C: ConnectionLike>(nodes: &[Node; 3], connect: impl Fn() -> Vec<
         values.map(|value| value.parse::<usize>().expect("a number")).sum()
     };
     let before = sum(&nodes[0]);
-    thread::scope(|scope| {
-        for _ in 0..CLIENTS {
-            scope.spawn(|| {
-                let (mut connections, random) = (connect(), RandomState::new());
-                for round in 0..ROUNDS {
-                    let number = random.hash_one(round) as usize;
-                    let key = format!("counter{}", number % 100);
-                    let index = number / 100 % connections.len();
-                    let connection = &mut connections[index];
-                    let value: Option<usize> = connection.get(&key).expect("a reply");
-                    let _: () = connection.set(&key, value.unwrap_or(0) + 1).expect("stored");
-                    thread::sleep(Duration::from_millis(10));
-                }
-            });
+    in_threads(CLIENTS, |_| {
+        let (mut connections, random) = (connect(), RandomState::new());
+        for round in 0..ROUNDS {
+            let number = random.hash_one(round) as usize;
+            let key = format!("counter{}", number % 100);
+            let index = number / 100 % connections.len();
+            let connection = &mut connections[index];
+            let value: Option<usize> = connection.get(&key).expect("a reply");
+            let _: () = connection.set(&key, value.unwrap_or(0) + 1).expect("stored");
+            thread::sleep(Duration::from_millis(10));
         }
     });
     let after = poll("all nodes have the same", || {

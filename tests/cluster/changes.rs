@@ -5,9 +5,6 @@ use http::Response;
 
 /// The tag of a key without a value.
 const NONE: &str = "\"0\"";
-/// A read of the missing key `k` that waits for long.
-const LONG_READ: &str =
-    "GET /keys/k HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: \"0\"\r\nPrefer: wait=999\r\n\r\n";
 
 fn tag(response: &Response) -> String {
     response.header("ETag").unwrap_or_else(|| panic!("no tag: {response:?}")).into()
@@ -40,18 +37,13 @@ fn changed(mut wire: Wire, known: &str, change: impl FnOnce()) -> String {
     // No figure shows that it waits. A read that comes late has the same answer.
     thread::sleep(Duration::from_millis(100));
     change();
-    let response = http::read_response(&mut wire, "GET");
-    format!("{} {}", response.status, response.text().trim_end())
+    http::read_response(&mut wire, "GET").summary().trim_end().into()
 }
 
 /// The wait has ended without a change, and so has the connection.
 #[track_caller]
 fn assert_dismissed(wire: &mut Wire) {
-    let answer = String::from_utf8(wire.rest()).unwrap();
-    assert!(
-        answer.starts_with("HTTP/1.1 304 ") && answer.contains("Connection: close"),
-        "{answer}"
-    );
+    assert_like(String::from_utf8(wire.rest()).unwrap(), "HTTP/1.1 304 …Connection: close…");
 }
 
 /// Every way in which a key changes wakes those who wait for it.
@@ -137,10 +129,8 @@ fn no_change_is_missed() {
                 0 => ("PUT", change.to_string(), (200, change.to_string())),
                 _ => ("DELETE", String::new(), (404, "no such key\n".into())),
             };
-            assert_eq!(
-                http::ask(&mut writer, method, "/keys/k", &[], value.as_bytes()).status,
-                204
-            );
+            let written = http::ask(&mut writer, method, "/keys/k", &[], value.as_bytes());
+            assert_eq!(written.status, 204);
             for _ in 0..READERS {
                 assert_eq!(is_seen.recv().unwrap(), expected, "seed {seed}: change {change}");
             }
@@ -152,8 +142,7 @@ fn no_change_is_missed() {
 #[test]
 fn a_node_that_lags_has_nothing_new() {
     let [first, second] = in_memory(&[FAULTS]);
-    ok(&first, "PUT k older");
-    wait_for_value(&second, "k", Some("older"));
+    replicate(&first, "PUT k older", &second);
     first.cut(true);
     second.cut(true);
     let newer = tag(&put(&first, &[], "newer"));
@@ -168,12 +157,12 @@ fn the_value_of_a_backup_is_a_change_for_a_client_that_knows_a_later_one() {
         let mut node = Node::disk().with(options).start();
         wait_for_reply(&node, "PUT k saved", "OK");
         node.kill();
-        let mut backup = node.copy().at(node.port);
+        let backup = node.copy().at(node.port);
         node.restart();
         wait_for_reply(&node, "PUT k lost", "OK");
         let known = known(&node);
         drop(node);
-        backup.restart();
+        let backup = backup.start();
         wait_until_ready(&backup);
         let response = next(&mut backup.connect(), &known, 5);
         assert_eq!((response.status, &*response.text()), (200, "saved"), "{options:?}");
@@ -184,8 +173,7 @@ fn the_value_of_a_backup_is_a_change_for_a_client_that_knows_a_later_one() {
 #[test]
 fn a_removed_node_ends_the_wait_with_the_reason() {
     let [first, removed] = in_memory(&[]);
-    ok(&first, "PUT k v");
-    wait_for_value(&removed, "k", Some("v"));
+    replicate(&first, "PUT k v", &removed);
     wait_until_ready(&removed);
     let forget = || ok(&first, &format!("PEER FORGET {}", removed.address()));
     let answer = changed(removed.connect(), &known(&removed), forget);
@@ -207,7 +195,7 @@ fn a_tag_of_another_raft_cluster_fits_nothing() {
 fn clients_that_wait_leave_places_for_others() {
     let node = Node::memory().with(&["--max-connections=10"]).start();
     let mut waiting = [(); 9].map(|()| node.connect());
-    waiting.iter_mut().for_each(|wire| wire.send(LONG_READ));
+    waiting.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
     assert_dismissed(&mut waiting[0]);
     wait_until("there is a place", || put(&node, &[], "v").status == 204);
 }
@@ -218,14 +206,14 @@ fn a_client_that_leaves_or_a_node_that_stops_ends_the_wait() {
     let mut wire = node.connect();
     let mut status = || http::ask(&mut wire, "GET", "/status.json", &[], b"").json();
     let mut waiting = [(); 3].map(|()| node.connect());
-    waiting.iter_mut().for_each(|wire| wire.send(LONG_READ));
+    waiting.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
     wait_until("they wait", || status()["connected_clients"] == 4);
     let began = Instant::now();
     drop(waiting);
     wait_until("their places are free", || status()["connected_clients"] == 1);
     assert_within(10, began);
     let mut waiting = node.connect();
-    waiting.send(LONG_READ);
+    begin_to_wait(&mut waiting, NONE, 999);
     node.stop();
     assert_dismissed(&mut waiting);
 }
@@ -250,7 +238,7 @@ fn a_follower_that_stops_answers_all_who_wait() {
 /// Two clients count together: each reads the number and puts the next one, if nobody else has.
 fn count_together(servers: [&Server; 2]) {
     const END: usize = 100;
-    let count = |index: usize, _: &dyn Fn() -> bool| {
+    let count = |index: usize| {
         let (mut wire, mut stored) = (servers[index].connect(), 0);
         loop {
             let read = http::ask(&mut wire, "GET", "/keys/count", &[], b"");
@@ -267,7 +255,7 @@ fn count_together(servers: [&Server; 2]) {
             }
         }
     };
-    assert_eq!(under_load(2, count, || ()).iter().sum::<usize>(), END, "an update was lost");
+    assert_eq!(in_threads(2, count).iter().sum::<usize>(), END, "an update was lost");
 }
 
 #[test]

@@ -1,10 +1,9 @@
 //! Deleted and expired values make room: a cache with peers refuses no write, and the memory of
 //! each node shrinks to its live values.
 
-use std::ops::Range;
-
 use super::*;
 use kvstore::store::record::HEADER_BYTES;
+use std::ops::Range;
 
 /// The size of the record that [`put`] makes.
 const RECORD_BYTES: usize = HEADER_BYTES + 7 + 1;
@@ -32,7 +31,7 @@ fn wait_until_small(nodes: &[Node], live: usize) {
     let (began, allowed) = (Instant::now(), live * RECORD_BYTES * 11 / 10 + MIB);
     for node in nodes {
         wait_until(&format!("{} has {live} keys in at most {allowed} bytes", node.port), || {
-            let used: usize = figure(node, "memory", "used_memory").parse().expect("a number");
+            let used = node.connect().number("memory used_memory") as usize;
             reply(node, "DBSIZE") == live.to_string() && used <= allowed
         });
     }
@@ -55,33 +54,18 @@ fn fill_twice<const N: usize>(keys: usize) {
     wait_until_small(&nodes, keys);
 }
 
-/// The records of 6 s have 6 MiB. So the test fails if their tombstones stay.
-#[test]
-#[ignore = "needs an optimized build"]
-fn a_cache_refuses_no_write_in_ci() {
-    use_as_cache::<2>(4, 6);
-    use_as_cache::<3>(4, 6);
-}
-
-#[test]
-#[ignore = "takes 90 seconds"]
-fn a_cache_refuses_no_write_for_longer() {
-    use_as_cache::<2>(20, 40);
-    use_as_cache::<3>(20, 40);
-}
-
-#[test]
-#[ignore = "needs an optimized build"]
-fn full_nodes_take_as_much_again_after_flushall_in_ci() {
-    fill_twice::<2>(50_000);
-    fill_twice::<3>(50_000);
-}
-
-#[test]
-#[ignore = "writes a million values"]
-fn large_full_nodes_take_as_much_again_after_flushall() {
-    fill_twice::<2>(300_000);
-    fill_twice::<3>(300_000);
+sizes! {
+    /// The records of 6 s have 6 MiB. So the test fails if their tombstones stay.
+    #[ignore = "needs an optimized build"]
+    a_cache_refuses_no_write_in_ci => use_as_cache::<2>(4, 6), use_as_cache::<3>(4, 6);
+    #[ignore = "takes 90 seconds"]
+    a_cache_refuses_no_write_for_longer => use_as_cache::<2>(20, 40), use_as_cache::<3>(20, 40);
+    #[ignore = "needs an optimized build"]
+    full_nodes_take_as_much_again_after_flushall_in_ci =>
+        fill_twice::<2>(50_000), fill_twice::<3>(50_000);
+    #[ignore = "writes a million values"]
+    large_full_nodes_take_as_much_again_after_flushall =>
+        fill_twice::<2>(300_000), fill_twice::<3>(300_000);
 }
 
 #[test]

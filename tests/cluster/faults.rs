@@ -5,12 +5,11 @@
 //! its link down: packets vanish, and connections hang. Elsewhere `PARTITION` cuts. A failure
 //! prints its seed; `SEED=n` makes the same choices again, though not at the same moments.
 
-use std::sync::Arc;
-
 use super::histories::{KEYS, check, drive, wait_for_puts};
 use super::*;
 use crate::linearizability::{Operation, Recorder};
-use common::network::Network;
+use Fault::*;
+use network::Network;
 
 /// Longest time until the next acknowledged write after the last fault was healed.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
@@ -35,8 +34,6 @@ pub enum Fault {
     /// Its disk takes nothing more.
     FullDisk,
 }
-
-use Fault::*;
 
 impl Fault {
     /// Those that the test can do: the last three need a machine and a disk for each node.
@@ -189,16 +186,11 @@ fn bad_minute(seed: u64) {
     });
 }
 
-#[test]
-#[ignore = "takes more than a minute; SEED chooses the faults"]
-fn histories_are_linearizable_through_a_bad_minute() {
-    bad_minute(seed().unwrap_or(0));
-}
-
-#[test]
-#[ignore = "full size: ten minutes, on three and on five nodes"]
-fn histories_are_linearizable_through_ten_bad_minutes() {
-    (0..10).for_each(bad_minute);
+sizes! {
+    #[ignore = "takes more than a minute; SEED chooses the faults"]
+    histories_are_linearizable_through_a_bad_minute => bad_minute(seed_or(0));
+    #[ignore = "full size: ten minutes, on three and on five nodes"]
+    histories_are_linearizable_through_ten_bad_minutes => (0..10).for_each(bad_minute);
 }
 
 /// How many keys are written without `--raft`.
@@ -235,12 +227,11 @@ fn inject_faults(nodes: &mut [Node], mut random: Random, seconds: u64, longest_m
         let fits = |other| nodes[index].machine.is_some() && (other == Cut) != (fault == Cut);
         if under_way.iter().all(|(at, other, _)| *at != index || fits(*other)) && random.one_in(4) {
             let shorter_ms = random.below(longest_ms * 2 / 3) + 50;
-            let length =
-                Duration::from_millis(if fault == Pause { longest_ms } else { shorter_ms });
-            println!("{:.1?}: {fault:?} node {index} for {length:?}", began.elapsed());
+            let ms = if fault == Pause { longest_ms } else { shorter_ms };
+            println!("{:.1?}: {fault:?} node {index} for {ms} ms", began.elapsed());
             fault.set(&mut nodes[index], true);
             begun += 1;
-            under_way.push((index, fault, Instant::now() + length));
+            under_way.push((index, fault, Instant::now() + Duration::from_millis(ms)));
         }
         thread::sleep(Duration::from_millis(100));
     }
@@ -249,13 +240,13 @@ fn inject_faults(nodes: &mut [Node], mut random: Random, seconds: u64, longest_m
 
 /// Three nodes without `--raft`, the last with its data on disk, have the same data in the end.
 fn converge(seconds: u64, longest_ms: u64) {
-    let seed = seed().unwrap_or_else(|| kvstore::random::random_id() >> 32);
+    let seed = seed_or(kvstore::random::random_id() >> 32);
     println!("SEED={seed}");
     let (network, kinds) =
         (Network::make(3).map(Arc::new), [Node::memory, Node::memory, Node::disk]);
     let mut nodes = [0, 1, 2].map(|at| kinds[at]().with(&[FAULTS]).on_machine(&network, at));
-    let (addresses, doors) =
-        (nodes.each_ref().map(Node::address), nodes.each_ref().map(Node::door));
+    let addresses = nodes.each_ref().map(Node::address);
+    let doors = nodes.each_ref().map(Node::door);
     for node in &mut nodes {
         node.seeds = addresses.iter().filter(|it| **it != node.address()).cloned().collect();
         node.restart();
@@ -276,13 +267,8 @@ fn converge(seconds: u64, longest_ms: u64) {
     assert!(acknowledged.iter().all(|count| *count > seconds), "{acknowledged:?}");
 }
 
-#[test]
-fn three_nodes_converge_after_kills_pauses_and_cuts() {
-    converge(4, 1_000);
-}
-
-#[test]
-#[ignore = "takes more than a minute"]
-fn three_nodes_converge_after_a_bad_minute() {
-    converge(60, 10_000);
+sizes! {
+    three_nodes_converge_after_kills_pauses_and_cuts => converge(4, 1_000);
+    #[ignore = "takes more than a minute"]
+    three_nodes_converge_after_a_bad_minute => converge(60, 10_000);
 }

@@ -1,23 +1,20 @@
 //! Directories that released versions have written, in `tests/formats`, open whole, with nothing to
 //! do for the user.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
 use super::*;
-use common::network::Network;
-use kvstore::config::Configuration;
 use kvstore::node::Batch;
+use network::Network;
+use std::collections::BTreeMap;
 
 type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn folder(format: &str) -> PathBuf {
-    common::repository().join("tests/formats").join(format)
+    repository().join("tests/formats").join(format)
 }
 
 /// What a server answered before it ended.
 fn answered(format: &str, name: &str) -> Stored {
-    let text = std::fs::read(folder(format).join(name).with_extension("json")).expect("a file");
+    let text = fs::read(folder(format).join(name).with_extension("json")).expect("a file");
     let pairs: BTreeMap<String, String> = serde_json::from_slice(&text).expect("pairs");
     pairs.iter().map(|(key, value)| (from_base64(key), from_base64(value))).collect()
 }
@@ -33,8 +30,7 @@ fn from_base64(text: &str) -> Vec<u8> {
 
 /// Opens a directory as a server does, but calls no other node.
 fn opened(copy: &Node) -> Stored {
-    let configuration = Configuration { data_dir: Some(copy.directory()), ..Default::default() };
-    let node = kvstore::node::Node::open(configuration).expect("it opens");
+    let node = open_node(&copy.directory(), Configuration::default());
     node.serving.open();
     let mut batch = Batch::default();
     let keys = node.keys(b"*", &mut batch).expect("a listing");
@@ -74,13 +70,11 @@ fn raft_clusters_of_released_versions_open_whole() {
             let node = Node::copy_of(&folder(format).join(format!("raft-{}", index + 1)));
             let node = node.at(first_port + index).run_by(network.run_on(0, binary()));
             let advertise = format!("--advertise={}", node.address());
-            let command =
-                node.command_with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise]);
-            (network.serve(0, command), node)
+            let node = node.with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise]);
+            (network.serve(0, node.command_with(&[])), node)
         });
         let expected = answered(format, "raft");
-        let all: Vec<&[u8]> =
-            [&b"MGET"[..]].into_iter().chain(expected.keys().map(|key| &**key)).collect();
+        let all = Vec::from_iter([&b"MGET"[..]].into_iter().chain(expected.keys().map(|it| &**it)));
         let values = Response::Array(expected.values().cloned().map(Response::Bulk).collect());
         for (node, _) in &nodes {
             let found =

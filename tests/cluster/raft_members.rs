@@ -24,8 +24,7 @@ fn members_are_removed_and_never_come_back_under_their_id() {
     let refusal = reply(&cluster[dead], "GET name");
     assert_has(refusal, "CLUSTERDOWN this id was removed from the cluster");
     // Emptied, it is a new node.
-    cluster[dead].wipe();
-    cluster[dead].restart();
+    cluster[dead].restart_empty();
     cluster.wait_for_voters(4);
     assert_ne!(field(&cluster[dead], "node_id"), id);
     // The leader itself.
@@ -59,8 +58,7 @@ fn two_members_at_one_address_are_distinguished_by_their_ids() {
     let mut cluster = RaftCluster::start(3, &[QUICK]);
     let wiped = cluster.follower();
     let (address, old) = (cluster[wiped].address(), field(&cluster[wiped], "node_id"));
-    cluster[wiped].wipe();
-    cluster[wiped].restart();
+    cluster[wiped].restart_empty();
     let new = field(&cluster[wiped], "node_id");
     wait_for_peers(&cluster[0], &new);
     wait_for_peers(&cluster[0], &format!("PEER FORGET {old} if it is gone"));
@@ -83,8 +81,7 @@ fn nodes_of_other_clusters_are_refused_and_stop_nobody() {
     wait_for_peers(&named, "is of cluster 'b', and the node at");
     wait_until_not_ready(&named, "start both with the same --cluster");
     // A cluster of its own is not ready beside the one that it names.
-    let mut founder = RaftCluster::start(1, &[QUICK]).nodes.remove(0).peer(port);
-    founder.restart();
+    let founder = RaftCluster::start(1, &[QUICK]).nodes.remove(0).peer(port).start();
     assert_has(wait_until_not_ready(&founder, "two clusters meet"), "kvstore export");
     // A member of a larger one has a wrong seed.
     let mut member = RaftCluster::start(2, &[QUICK]).nodes.remove(1);
@@ -101,8 +98,7 @@ fn a_founder_whose_directory_was_emptied_serves_nothing() {
     cluster.put("name", "Dylan");
     let wait_for_refusal =
         |node: &Node| assert_has(wait_for_text(MISSED, || reply(node, "GET name")), "CLUSTERDOWN ");
-    cluster[0].wipe();
-    cluster[0].restart();
+    cluster[0].restart_empty();
     wait_for_refusal(&cluster[0]);
     assert_eq!(cluster.reply("GET name"), "Dylan", "the others serve");
     // Nobody joins it, and it does not forget this when it starts again.
@@ -112,8 +108,7 @@ fn a_founder_whose_directory_was_emptied_serves_nothing() {
     // All machines lost power, and this one started first. A client may have written to it.
     for has_written in [false, true] {
         cluster.nodes.iter_mut().for_each(Node::kill);
-        cluster[0].wipe();
-        cluster[0].restart();
+        cluster[0].restart_empty();
         wait_for_field(&cluster[0], "raft_role", "leader");
         if has_written {
             cluster.put("name", "new");
@@ -156,9 +151,8 @@ fn a_new_node_joins_the_founder_that_replaces_its_seed() {
         let advice = || wait_for_peers(&second, "start one node without --peer");
         before = poll("it has called again", || Some(advice()).filter(|row| *row != before));
     }
-    first.wipe();
     first.seeds.clear();
-    first.restart();
+    first.restart_empty();
     wait_for_reply(&second, "SET k v", "OK");
 }
 
@@ -167,9 +161,7 @@ fn members_that_restart_at_other_addresses_find_each_other() {
     let mut cluster = RaftCluster::start(3, &[QUICK]);
     let wait_until_found = |cluster: &RaftCluster| {
         cluster.leader();
-        for node in cluster.running() {
-            ok(node, "PUT k v");
-        }
+        cluster.running().for_each(|node| ok(node, "PUT k v"));
         for node in cluster.running() {
             for other in cluster.running().filter(|other| other.port != node.port) {
                 wait_for_peers(node, &other.address());
@@ -208,6 +200,6 @@ fn a_removed_leader_keeps_no_slots() {
     ok(&cluster[leader], &format!("PEER FORGET {}", cluster[leader].address()));
     // Alone, the last node elects nobody: it knows no later leader than the removed one.
     cluster[(leader + 1) % 3].kill();
-    let shards = ask(&cluster[(leader + 2) % 3], &["CLUSTER", "SHARDS"]);
+    let shards = client(&cluster[(leader + 2) % 3]).request(&byte_words("CLUSTER SHARDS")).unwrap();
     assert!(matches!(&shards, Response::Array(shards) if shards.len() == 1), "{shards:?}");
 }

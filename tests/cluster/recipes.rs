@@ -1,14 +1,8 @@
 //! The recipes of the pages on security and operations, carried out as they stand there: tunnels,
 //! containers, a service, alerts. Machines are network namespaces, with hosts files of their own.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-
 use super::*;
-use common::network::{Network, host};
-use common::{Program, blocks, quoted};
-use tempfile::TempDir;
+use network::{Network, host};
 
 const SECURITY: &str = "src/book/security.md";
 const OPERATIONS: &str = "src/book/operations.md";
@@ -36,9 +30,7 @@ impl Tunnels {
         let network = Network::make(4)?;
         let folder = tempfile::tempdir().unwrap();
         let certificates = &blocks(SECURITY, "sh")[0];
-        let made =
-            run(Command::new("bash").args(["-ec", certificates]).current_dir(folder.path()), "");
-        assert_eq!(made.code, Some(0), "{made:?}");
+        run(Command::new("bash").args(["-ec", certificates]).current_dir(&folder), "").success();
         let names = &blocks(SECURITY, "hosts")[0];
         let write = |name: &str, text: String| {
             let path = folder.path().join(name);
@@ -58,8 +50,7 @@ impl Tunnels {
             .replace("192.0.2.", "198.18.0.");
         let file = self.folder.path().join(format!("stunnel{number}.conf"));
         fs::write(&file, format!("foreground = yes\n{text}")).unwrap();
-        let stunnel = Path::new("stunnel");
-        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, stunnel);
+        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, "stunnel".as_ref());
         Program(command.arg(file).stderr(Stdio::null()).spawn().unwrap())
     }
 
@@ -68,16 +59,14 @@ impl Tunnels {
         let line = of_node(number, blocks(SECURITY, "sh")[1].trim_end())
             .replace("/etc/kvstore.password", &password)
             .replace("kvstore server", &format!("exec {} server", quoted(binary().display())));
-        let bash = Path::new("bash");
-        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, bash);
+        let mut command = self.network.run_with_hosts(number - 1, &self.hosts, "bash".as_ref());
         command.args(["-c", &format!("{line} --redis-cluster")]);
         Server::spawn(command).unwrap_or_else(|log| panic!("node{number}: {log}"))
     }
 
     /// What a command prints on the clients' machine, errors behind the rest.
     fn ask(&self, line: &str) -> String {
-        let bash = Path::new("bash");
-        let mut command = self.network.run_with_hosts(3, &self.hosts_of_clients, bash);
+        let mut command = self.network.run_with_hosts(3, &self.hosts_of_clients, "bash".as_ref());
         let output = run(command.args(["-c", line]).current_dir(self.folder.path()), "");
         output.stdout + &output.stderr
     }
@@ -91,10 +80,8 @@ impl Tunnels {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn nodes_and_clients_talk_through_stunnel() {
-    let is_installed = have("stunnel", "stunnel4") && have("openssl", "openssl");
-    if !(is_installed && have("redis-cli", "redis-tools") && have("curl", "curl")) {
-        return;
-    }
+    require!(have("stunnel", "stunnel4") && have("openssl", "openssl"));
+    require!(have("redis-cli", "redis-tools") && have("curl", "curl"));
     let Some(tunnels) = Tunnels::make() else { return };
     let _stunnels = [1, 2, 3].map(|number| tunnels.start_stunnel(number));
     let mut nodes = [1, 2, 3].map(|number| tunnels.start_node(number));
@@ -124,16 +111,14 @@ fn nodes_and_clients_talk_through_stunnel() {
     nodes[2] = tunnels.start_node(3);
     tunnels.wait_for(&peers, "state=live");
 
-    if !common::clients::have_client("python/bin/python") {
-        return;
-    }
+    require!(have_client("python/bin/python"));
     let program = "\
 import redis
 tls = dict(password='secret', ssl=True, ssl_ca_certs='ca.pem',
     ssl_certfile='client.pem', ssl_keyfile='client.key')
 for node in redis.Redis('node1', 8080, **tls), redis.RedisCluster('node2', 8080, **tls):
     print(node.get('name'))";
-    let line = format!("{} -c {}", quoted(common::clients::python().display()), quoted(program));
+    let line = format!("{} -c {}", quoted(python().display()), quoted(program));
     tunnels.wait_for(&line, "b'Dylan'\nb'Dylan'\n");
 }
 
@@ -141,17 +126,15 @@ for node in redis.Redis('node1', 8080, **tls), redis.RedisCluster('node2', 8080,
 #[test]
 fn the_nodes_of_the_compose_file_agree() {
     let Some(network) = Network::make(3) else { return };
-    let (compose, container) =
-        (blocks(OPERATIONS, "yaml").remove(0), blocks(OPERATIONS, "dockerfile").remove(0));
+    let [compose, container] = ["yaml", "dockerfile"].map(|it| blocks(OPERATIONS, it).remove(0));
     let variables = container.lines().find_map(|line| line.strip_prefix("ENV ")).unwrap();
     let commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
     assert_eq!(commands.len(), 3);
     let folder = tempfile::tempdir().unwrap();
-    let hosts = folder.path().join("hosts");
-    fs::write(&hosts, "198.18.0.1 node1\n198.18.0.2 node2\n198.18.0.3 node3\n").unwrap();
+    let hosts = file_with("198.18.0.1 node1\n198.18.0.2 node2\n198.18.0.3 node3\n");
     let start = |(index, command): (usize, &&str)| {
-        let mut node = network.run_with_hosts(index, &hosts, binary());
+        let mut node = network.run_with_hosts(index, hosts.path(), binary());
         node.arg("server").args(command.split(' ')).env("KVSTORE_PASSWORD", "secret");
         node.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
         node.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
@@ -170,11 +153,10 @@ fn nodes_that_have_one_name_find_each_other() {
     for way in ["", "--raft"] {
         let Some(network) = Network::make(4) else { return };
         let folder = tempfile::tempdir().unwrap();
-        let hosts = folder.path().join("hosts");
         let lines = (0..4).map(|index| format!("{} kv node{index}\n", host(index)));
-        fs::write(&hosts, lines.collect::<String>()).unwrap();
+        let hosts = file_with(lines.collect::<String>());
         let start = |index: usize| {
-            let mut node = network.run_with_hosts(index, &hosts, binary());
+            let mut node = network.run_with_hosts(index, hosts.path(), binary());
             node.args(["server", "8080", "--insecure", "--bind=0.0.0.0", "--data-dir"]);
             node.arg(folder.path().join(index.to_string()));
             node.arg(format!("--advertise=node{index}:8080"));
@@ -215,9 +197,8 @@ fn the_service_starts_and_stops_by_its_own_lines() {
         let line = line.replace("/usr/local/bin/kvstore", &quoted(binary().display()));
         let line = line.replace("/etc/kvstore.password", "${CREDENTIALS_DIRECTORY}/password");
         let mut command = Command::new("bash");
-        command
-            .args(["-c", &format!("IFS=; exec {line}")])
-            .env("CREDENTIALS_DIRECTORY", folder.path());
+        command.args(["-c", &format!("IFS=; exec {line}")]);
+        command.env("CREDENTIALS_DIRECTORY", folder.path());
         command.envs([("KVSTORE_BIND", "0.0.0.0"), ("KVSTORE_DATA_DIR", "")]);
         command
     };
@@ -230,9 +211,7 @@ fn the_service_starts_and_stops_by_its_own_lines() {
 
 #[test]
 fn systemd_knows_every_line_of_the_service() {
-    if !have("systemd-analyze", "systemd") {
-        return;
-    }
+    require!(have("systemd-analyze", "systemd"));
     let service = &blocks(OPERATIONS, "systemd")[0];
     let program = "/usr/local/bin/kvstore";
     assert!(service.contains(program));
@@ -243,8 +222,7 @@ fn systemd_knows_every_line_of_the_service() {
     let complaints = |service: &str| {
         fs::write(&file, service).unwrap();
         let said = run(Command::new("systemd-analyze").arg("verify").arg(&file), "").stderr;
-        let lines = said.lines().filter(|line| line.contains("kvstore.service"));
-        lines.map(String::from).collect::<Vec<_>>()
+        Vec::from_iter(said.lines().filter(|it| it.contains("kvstore.service")).map(String::from))
     };
     assert_eq!(complaints(&service), Vec::<String>::new());
     assert_eq!(complaints(&service.replace("LimitNOFILE", "Files")).len(), 1);
@@ -252,11 +230,9 @@ fn systemd_knows_every_line_of_the_service() {
 
 #[test]
 fn alerts_and_dashboard_ask_for_metrics_that_exist() {
-    if !have("promtool", "prometheus") {
-        return;
-    }
+    require!(have("promtool", "prometheus"));
     let folder = tempfile::tempdir().unwrap();
-    let dashboard = fs::read_to_string(common::repository().join("src/book/dashboard.json"));
+    let dashboard = fs::read_to_string(repository().join("src/book/dashboard.json"));
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard.unwrap()).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
@@ -269,8 +245,7 @@ fn alerts_and_dashboard_ask_for_metrics_that_exist() {
     fs::write(folder.path().join("rules.yaml"), &rules).unwrap();
     fs::write(folder.path().join("tests.yaml"), include_str!("alerts.yaml")).unwrap();
     for arguments in [["check", "rules", "rules.yaml"], ["test", "rules", "tests.yaml"]] {
-        let output = run(Command::new("promtool").args(arguments).current_dir(folder.path()), "");
-        assert_eq!(output.code, Some(0), "{output:?}");
+        run(Command::new("promtool").args(arguments).current_dir(&folder), "").success();
     }
 
     let metrics =

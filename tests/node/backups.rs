@@ -1,20 +1,10 @@
 //! A backup restores what was exported, in whatever way it was kept, or says why not.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Read, Write};
-use std::process::{Child, Stdio};
-
+use crate::common::*;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-
-use kvstore::client::{Client, Response};
-
-use crate::common::clients::redis_cli;
-use crate::common::disk::with_little_disk;
-use crate::common::redis::{Redis, have_redis};
-use crate::common::{Output, Server, Terminal, Wire, assert_like, have, kvstore, require, resp};
-use crate::common::{run, run_kvstore, spawn, wait_until};
+use std::collections::BTreeMap;
+use std::fs::File;
 
 /// The values of several databases, by database and key.
 type Data = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
@@ -29,7 +19,7 @@ fn export(port: u16, with_messages: bool) -> Vec<u8> {
     let mut export = kvstore(format!("export 127.0.0.1 {port}"));
     export.stdout(append()).stderr(if with_messages { append() } else { Stdio::null() });
     assert!(export.status().unwrap().success());
-    std::fs::read(file.path()).unwrap()
+    fs::read(file.path()).unwrap()
 }
 
 /// An export of more than a pipe holds. It has begun, and blocks until the rest is read.
@@ -136,7 +126,7 @@ fn a_backup_brings_back_what_was_exported_or_is_refused() {
 #[test]
 fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
     require!(have_redis());
-    let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start());
+    let ([ours, other, back], redis) = ([(); 3].map(|()| Server::start(&[])), Redis::start(&[]));
     // All lengths are even, so no value expires.
     let mut data: Data =
         (0..2_000).map(|i| ((0, format!("key {i}").into()), vec![b'v'; 2 * i])).collect();
@@ -157,7 +147,7 @@ fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
 #[test]
 fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
     require!(have_redis());
-    let (redis, ours) = (Redis::start(), Server::start(&[]));
+    let (redis, ours) = (Redis::start(&[]), Server::start(&[]));
     let mut wire = Wire::connect(redis.port);
     wire.check("SET session v PXAT 9999999999999; RPUSH list a -> +OK; :1");
     wire.check("SELECT 1; SET other v -> +OK; +OK");
@@ -170,34 +160,28 @@ fn an_export_of_a_redis_keeps_each_expiry_and_says_what_it_leaves_out() {
 
 #[test]
 fn an_export_asks_for_values_and_their_expiry_together() {
-    let server = Server::start(&[]);
+    let (server, mut wire) = connected(&[]);
     fill(&server, &numbered(1_000, b"it"));
-    let mut wire = server.connect();
     wire.check("SET session v PXAT 9999999999999 -> +OK");
     let before = wire.number("total_commands_processed");
     let stream = run_kvstore(format!("export 127.0.0.1 {}", server.port)).success();
     assert!(wire.number("total_commands_processed") - before < 100, "not for each key alone");
     assert_eq!(stream.matches("\r\nSET\r\n").count(), 1_001);
     assert_eq!(stream.matches("\r\nPXAT\r\n$13\r\n9999999999999\r\n").count(), 1);
-    let (request, reply) =
-        ("MGETPXAT session 1 none", "['v', :9999999999999, 'it', :-1, nil, :-2]");
+    let request = "MGETPXAT session 1 none";
+    let reply = "['v', :9999999999999, 'it', :-1, nil, :-2]";
     wire.check(&format!("{request} -> {reply}"));
     wire.check(&format!("MULTI; {request}; EXEC -> +OK; +QUEUED; [{reply}]"));
 }
 
 #[test]
 fn an_export_saves_what_a_node_with_a_failing_disk_shows_and_names_the_rest() {
-    let raft = &["--raft", "--election-timeout", "300"][..];
+    let behind = "…It lacks the last 1 entries of the log, because the disk of this node…";
     for (options, stale, rest) in [
         (&[][..], "", "…It lacks 1 keys, 'key3': read-only: …"),
-        (
-            raft,
-            "--stale",
-            "…It lacks the last 1 entries of the log, because the disk of this node…",
-        ),
+        (&["--raft", QUICK], "--stale", behind),
     ] {
-        let directory = tempfile::tempdir().unwrap();
-        let server = with_little_disk(directory.path(), &[], options);
+        let server = Node::little_disk().with(options).start();
         // So long that a snapshot of all does not fit either.
         let (mut wire, value) = (server.connect(), "v".repeat(10_000));
         (0..3).for_each(|number| wire.set(format!("key{number}"), &value));
@@ -235,15 +219,15 @@ fn an_export_refuses_a_terminal() {
 
 #[test]
 fn a_restore_leaves_out_what_has_expired_and_says_what_it_replaces() {
-    let server = Server::start(&[]);
-    server.connect().set("setting", "dark");
+    let (server, mut wire) = connected(&[]);
+    wire.set("setting", "dark");
     // An export of 0.3 has neither a beginning nor an end.
     let old = resp(&[b"SET", b"session", b"old", b"PXAT", b"1700000000000"]);
     let backup = [old, export(server.port, false)].concat();
-    server.connect().set("session", "of today");
+    wire.set("session", "of today");
     let summary = "keys written: 1 (replaced: 1), left out because they expired: 1\n";
     restore(&server, &backup).expect(0, "…", summary);
-    server.connect().expect_value("session", "of today");
+    wire.expect_value("session", "of today");
 }
 
 #[test]
@@ -264,18 +248,16 @@ fn keys_of_a_database_that_the_target_lacks_are_named() {
 /// A restart loses the restored keys of a server in memory, and none of a server with a disk.
 #[test]
 fn a_restore_says_that_a_restart_has_lost_its_first_keys() {
-    let (folder, old) = (tempfile::tempdir().unwrap(), Server::start(&[]));
-    let on_disk = ["--data-dir", folder.path().to_str().unwrap()];
+    let old = Server::start(&[]);
     fill(&old, &numbered(300, b"it"));
     let backup = export(old.port, false);
     let (first, rest) = backup.split_at(backup.len() / 2);
-    for (options, code) in [(&[][..], 1), (&on_disk, 0)] {
-        let mut new = Server::start(options);
+    for (new, code) in [(Node::memory(), 1), (Node::disk(), 0)] {
+        let mut new = new.start();
         let mut restore = spawn(&mut kvstore(format!("client localhost {}", new.port)));
         restore.stdin.as_mut().unwrap().write_all(first).unwrap();
         wait_until("it has begun", || !found(new.port).is_empty());
-        new.kill();
-        let _again = Server::start_on(new.port, options, &[]);
+        new.restart();
         restore.stdin.take().unwrap().write_all(rest).unwrap();
         let output = Output::of(restore);
         output.expect(code, "…", "…");

@@ -1,15 +1,7 @@
 //! The client when connections break: fail-over, reads repeated, writes never.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-
-use kvstore::client::{Client, Response, SILENCE_TIMEOUT};
+use crate::common::*;
 use kvstore::error::{Error, Result};
-
-use crate::common::{Output, Server, assert_like, kvstore, lines_of, listen, spawn, wait_until};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -32,10 +24,6 @@ fn fake(answer: impl Fn(TcpStream) + Clone + Send + 'static) -> String {
         }
     });
     format!("127.0.0.1:{port}")
-}
-
-fn silent_server() -> String {
-    fake(|mut stream| drop(stream.read_to_end(&mut Vec::new())))
 }
 
 /// A server that closes the connection instead of its first reply, and its count of requests.
@@ -147,8 +135,8 @@ fn the_shell_survives_its_server_and_fails_over() {
 #[test]
 fn a_silent_server_counts_as_lost() -> Result<()> {
     let server = Server::start(&[]);
-    let (silent, other) = (silent_server(), server.address());
-    let new_client = || connect(&[&silent, &silent_server(), &other], None, SHORT);
+    let (silent, also_silent, other) = (fake(silent), fake(silent), server.address());
+    let new_client = || connect(&[&silent, &also_silent, &other], None, SHORT);
     // A read is sent to each in turn.
     let mut client = new_client()?;
     assert_eq!((client.get("k")?, client.address()), (None, &*other));
@@ -168,7 +156,7 @@ fn a_silent_server_counts_as_lost() -> Result<()> {
 
 #[test]
 fn if_all_servers_are_silent_each_is_asked_once_and_named() {
-    let (first, second, start) = (silent_server(), silent_server(), Instant::now());
+    let (first, second, start) = (fake(silent), fake(silent), Instant::now());
     let error = connect(&[&first, &second], None, SHORT).unwrap().get("k").unwrap_err().to_string();
     assert!(error.contains(&first) && error.contains(&second), "{error}");
     assert!(start.elapsed() < 30 * SHORT, "each was asked once");
@@ -194,7 +182,7 @@ fn a_slow_reply_does_not_time_out() {
     let address = fake(|mut stream| {
         for byte in b"$10\r\n0123456789\r\n" {
             // What is tested: pauses that are shorter than the time limit.
-            std::thread::sleep(SHORT / 5);
+            thread::sleep(SHORT / 5);
             stream.write_all(&[*byte]).unwrap();
         }
     });

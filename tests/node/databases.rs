@@ -1,8 +1,6 @@
 //! Databases 1 to 15, as programs of Redis use them.
 
-use crate::common::cluster::two_with_keys;
-use crate::common::raft::RaftCluster;
-use crate::common::{Server, assert_like, http, wait_until};
+use crate::common::*;
 
 #[test]
 fn each_database_lists_counts_and_empties_its_own_keys() {
@@ -46,9 +44,8 @@ fn transactions_and_locks_stay_in_their_database() {
 
 #[test]
 fn both_replication_modes_carry_all_databases() {
-    let raft = RaftCluster::start(2, &[]);
-    let [first, second] = two_with_keys(0);
-    for (one, other) in [(raft.nodes[0].server(), raft.nodes[1].server()), (&first, &second)] {
+    let (raft, [first, second]) = (RaftCluster::start(2, &[]), in_memory(&[]));
+    for (one, other) in [(&raft[0], &raft[1]), (&first, &second)] {
         let (mut one, mut other) = (one.connect(), other.connect());
         one.check("SELECT 2; MSET a 1 b 2 -> +OK; +OK");
         other.check("SELECT 2 -> +OK");
@@ -61,13 +58,11 @@ fn both_replication_modes_carry_all_databases() {
 /// Programs ask for the empty key, and remove it with others.
 #[test]
 fn the_empty_key_is_a_key_as_any_other() {
-    let (cluster, alone) = (RaftCluster::start(2, &[]), Server::start(&[]));
+    let (cluster, alone) = (RaftCluster::start(2, &[]), Node::memory().start());
     let transcript = "
         MSET a 1 b 2; GET ''; MGET a ''; DEL a '' -> +OK; nil; ['1', nil]; :1
         MULTI; DEL ''; GET ''; TTL ''; GET b      -> +OK; +QUEUED; +QUEUED; +QUEUED; +QUEUED
         EXEC                                      -> [:0, nil, :-2, '2']
         SET '' v; GET ''; DBSIZE; KEYS ''; DEL '' -> +OK; 'v'; :2; ['']; :1";
-    for server in cluster.nodes.iter().map(|node| node.server()).chain([&alone]) {
-        server.connect().check(transcript);
-    }
+    cluster.running().chain([&alone]).for_each(|node| node.connect().check(transcript));
 }

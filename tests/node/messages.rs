@@ -1,17 +1,8 @@
 //! What the program says, and how it exits, when options are wrong or when whoever listens is no
 //! server of ours.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use crate::common::*;
 use std::os::unix::ffi::OsStrExt;
-use std::process::Stdio;
-use std::time::{Duration, Instant};
-
-use crate::common::cluster::free_port;
-use crate::common::{
-    Program, Server, Terminal, Wire, assert_like, have, kvstore, lines_of, listen,
-};
-use crate::common::{require, run, run_kvstore, spawn, steps};
 
 /// Arguments, and a part of the message about them.
 const WRONG_OPTIONS: &str = "
@@ -101,6 +92,9 @@ fn a_wrong_variable_is_named_as_such() {
         MAX_CONNECTIONS=-5 server 0 -> for 'KVSTORE_MAX_CONNECTIONS, a variable of the environment':
         IDLE_TIMEOUT=x server 0 -> for 'KVSTORE_IDLE_TIMEOUT, a variable of the environment': not a
         PEER=localhost server 0         -> invalid value 'localhost' for 'KVSTORE_PEER, a variable
+        PEER=nonsense server 0 --check  -> invalid value 'nonsense' for 'KVSTORE_PEER, a variable
+        ADVERTISE=0.0.0.0:1 server 0 --check -> '0.0.0.0:1' for 'KVSTORE_ADVERTISE, a variable
+        'CLUSTER=a b' server 0 --check  -> invalid value 'a b' for 'KVSTORE_CLUSTER, a variable
         INSECURE=maybe server 0         -> invalid value 'maybe' for 'KVSTORE_INSECURE, a variable
         DATA_DIR=data\r server 0        -> save that with Unix line ends
         ALSO=x client localhost 1 PING  -> invalid value 'x' for 'KVSTORE_ALSO, a variable
@@ -108,16 +102,11 @@ fn a_wrong_variable_is_named_as_such() {
         FSYNC=always server 0 --fsync bad -> invalid value 'bad' for '--fsync <POLICY>'
         FSYNC=always server 0 --fsync=bad -> invalid value 'bad' for '--fsync <POLICY>'";
     for (line, message) in steps(table) {
-        let (variable, arguments) = line.split_once(' ').unwrap();
-        let (name, value) = variable.split_once('=').unwrap();
-        let output = run(kvstore(arguments).env(format!("KVSTORE_{name}"), value), "");
+        let words = words(line);
+        let (name, value) = words[0].split_once('=').unwrap();
+        let output = run(kvstore("").args(&words[1..]).env(format!("KVSTORE_{name}"), value), "");
         output.expect(2, "…", &format!("…{message}…"));
     }
-}
-
-/// Reads and says nothing.
-fn silent(mut stream: TcpStream) {
-    let _ = stream.read_to_end(&mut Vec::new());
 }
 
 /// The port of a server that answers the first request so, and then sends no more.
@@ -240,7 +229,7 @@ fn a_log_that_is_not_read_stops_no_client() {
 
 #[test]
 fn a_server_needs_nobody_who_reads_its_output() {
-    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let child = kvstore("server 0").stdout(full).stderr(Stdio::piped()).spawn();
     let mut server = Program(child.unwrap());
     let port = lines_of(server.0.stderr.take()).find_map(|line| {

@@ -1,21 +1,13 @@
 //! The page, in a real browser.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::thread;
-
+use crate::common::*;
+use browser::Browser;
 use serde_json::{Value, json};
-
-use crate::common::browser::Browser;
-use crate::common::cluster::{free_port, put_all, row, start, three, wait_for};
-use crate::common::raft::RaftCluster;
-use crate::common::{Server, Wire, assert_like, http, listen, wait_until};
 
 /// A browser that shows the page of a new server, and a connection to that server.
 fn open_page() -> Option<(Browser, Server, Wire)> {
-    let (browser, server) = (Browser::start()?, Server::start(&[]));
+    let (browser, (server, wire)) = (Browser::start()?, connected(&[]));
     browser.open(server.port);
-    let wire = server.connect();
     Some((browser, server, wire))
 }
 
@@ -284,10 +276,9 @@ fn a_node_that_was_never_started_is_no_alarm() {
 #[ignore = "drives a browser"]
 fn the_page_shows_the_last_minutes_fits_a_phone_and_notices_a_dead_node() {
     let Some(browser) = Browser::start() else { return };
-    let mut server = Server::start(&[]);
+    let (mut server, mut wire) = connected(&[]);
     // The load is over before the page is opened: its charts begin with the last minutes all the
     // same.
-    let mut wire = server.connect();
     (0..50).for_each(|i| wire.ask(format!("PUT key{i} v\nGET key{i}\n"), "OK\nv\n"));
     wait_until("the history has the load", || {
         let history = http::get(&server, "/status.json").json()["history"].take();
@@ -315,7 +306,7 @@ const VALUES: &str = "nodes.map(node => node.record ? shortValue(node.record) : 
 #[ignore = "drives a browser"]
 fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     let Some(browser) = Browser::start() else { return };
-    let mut servers = three(&["--enable-fault-injection"]);
+    let mut servers = in_memory::<3>(&[FAULTS]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     for server in &servers {
@@ -338,8 +329,7 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     browser.wait_for_text(&name("Heal"), "Heal");
     // By keyboard, too: the button stays, and keeps the focus.
     browser.press_enter(&name("Heal"));
-    wait_for(second, third.port, "live");
-    wait_for(third, second.port, "live");
+    wait_until_linked([second, third]);
     browser.wait_until("document.activeElement.textContent === 'Cut'");
     // Both ends log it.
     browser.wait_until("at('events').textContent.split(' is not cut off any more').length === 3");
@@ -372,8 +362,8 @@ const COVERED: &str = "
 #[ignore = "drives a browser"]
 fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
     let Some(browser) = Browser::start() else { return };
-    let first = Server::start(&["--enable-fault-injection"]);
-    let _others = [(); 4].map(|()| start(&["--enable-fault-injection"], &[&first]));
+    let first = Server::start(&[FAULTS]);
+    let _others = [(); 4].map(|()| Node::memory().with(&[FAULTS]).peer(first.port).start());
     browser.open(first.port);
     browser.wait_until("document.querySelectorAll('#links button').length === 10");
     for width in [1_300, 1_010, 910, 890, 710, 360] {
@@ -401,7 +391,7 @@ fn do_step(browser: &Browser, place: &str, title: &str) -> String {
 #[ignore = "drives a browser"]
 fn a_class_sees_a_partition_and_which_write_is_lost() {
     let Some(browser) = Browser::start() else { return };
-    let servers = three(&["--enable-fault-injection"]);
+    let servers = in_memory::<3>(&[FAULTS]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes answer. Every node takes writes.");
     browser.click("#partition-lab");
@@ -432,12 +422,12 @@ fn a_class_sees_a_partition_and_which_write_is_lost() {
 #[ignore = "drives a browser"]
 fn a_class_sees_an_election_and_that_the_minority_refuses() {
     let Some(browser) = Browser::start() else { return };
-    let cluster = RaftCluster::start(3, &["--enable-fault-injection"]);
+    let cluster = RaftCluster::start(3, &[FAULTS]);
     let old = cluster.leader();
-    browser.open(cluster.nodes[old].port);
+    browser.open(cluster[old].port);
     let leads = |address: &str| format!("3 of 3 nodes answer. {address} leads.");
-    browser.wait_for_text("#summary", &leads(&cluster.nodes[old].address()));
-    browser.wait_for_text(".node.leader b", &cluster.nodes[old].address());
+    browser.wait_for_text("#summary", &leads(&cluster[old].address()));
+    browser.wait_for_text(".node.leader b", &cluster[old].address());
     browser.click("#election-lab");
     do_step(&browser, "Leader election lab, step 1 of 5", "Who leads?");
     do_step(&browser, "Leader election lab, step 2 of 5", "The leader is cut off");
@@ -475,18 +465,11 @@ fn keys_are_sorted_and_shown_in_pages() {
 #[test]
 #[ignore = "makes a picture, on ports 8080 to 8082"]
 fn the_picture_of_the_readme() {
-    let (Some(browser), Some(path)) = (Browser::start(), std::env::var_os("PICTURE")) else {
-        return;
-    };
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Server> = Vec::new();
-    for port in 8080..8083 {
-        let data = directory.path().join(port.to_string()).display().to_string();
-        let peer = ["--peer", "localhost:8080"];
-        let options = ["--raft", "--enable-fault-injection", "--data-dir", &data];
-        let peers = if port == 8080 { &peer[..0] } else { &peer };
-        nodes.push(Server::start_on(port, &[&options, peers].concat(), &[]));
-    }
+    let Some((browser, path)) = Browser::start().zip(std::env::var_os("PICTURE")) else { return };
+    let mut nodes = [8080, 8081, 8082].map(|port| {
+        let node = Node::raft().at(port).with(&[FAULTS]);
+        if port == 8080 { node } else { node.peer(8080) }.start()
+    });
     browser.be_wide(1280);
     browser.open(8082);
     let pairs = "PUT colour green\nPUT fruit apple\nPUT greeting hello\nPUT name Dylan\n";
@@ -502,11 +485,9 @@ fn the_picture_of_the_readme() {
     let command =
         json!({ "cmd": "Page.captureScreenshot", "params": { "format": "png", "clip": clip } });
     let picture = browser.call("POST", "/goog/cdp/execute", &command)["data"].clone();
-    let text = directory.path().join("picture");
-    std::fs::write(&text, picture.as_str().unwrap()).unwrap();
-    let mut decode = std::process::Command::new("base64");
-    decode.arg("-d").arg(text).stdout(std::fs::File::create(path).unwrap());
-    assert!(decode.status().unwrap().success());
+    let text = file_with(picture.as_str().unwrap());
+    let target = fs::File::create(path).unwrap();
+    assert!(program("base64 -d").arg(text.path()).stdout(target).status().unwrap().success());
 }
 
 #[test]
