@@ -211,12 +211,16 @@ fn the_client_edits_lines_for_a_person_only() {
     require!(have("script", "bsdutils"));
     let (server, (path, _folder)) = (Server::start(&[]), path_with("rlwrap", "echo edited"));
     let client = format!("{} client localhost {}", quoted(binary().display()), server.port);
+    let start = |width, terminal, words| {
+        let variables = format!("TERM={terminal} PATH={}", quoted(&path));
+        Terminal::start(&format!("stty cols {width}; env {variables} {client} {words}"))
+    };
     for (terminal, words, shown) in
         [("vt100", "", "edited\n"), ("vt100", "PING", "PONG\n"), ("dumb", "PING", "PONG\n")]
     {
-        let command = format!("env TERM={terminal} PATH={} {client} {words}", quoted(&path));
-        assert_eq!(Terminal::start(&command).finish(), shown, "{terminal} {words}");
+        assert_eq!(start(80, terminal, words).finish(), shown, "{terminal} {words}");
     }
+    start(0, "vt100", "").wait_for("\n> ");
 }
 
 #[test]

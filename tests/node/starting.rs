@@ -196,7 +196,7 @@ fn several_nodes_in_one_terminal_outlive_one_of_them() {
     assert_like(refused.stderr, "…has the data of a single node…");
     // The log says how to start the killed node again.
     let said = log.find(|line| line.starts_with(&format!("{port} | ended ("))).unwrap();
-    assert_like(said, format!("…the same command with --only {port} does"));
+    assert_like(said, format!("…the same command with --only {port}"));
     let mut again = three();
     again.args(["--data-dir", &path, "--only", &port.to_string()]);
     let again = Server::spawn(again).expect("it starts again");
@@ -216,16 +216,9 @@ fn a_demo_survives_its_leader() {
     assert_eq!(run_client(port, "SHUTDOWN").stdout, "OK\n");
     let serves = |port| run_client(port, "GET name").stdout == "Dylan\n";
     wait_until("another node leads", || serves(port + 2));
-    let said =
-        log.find_map(|line| Some(line.split_once("command with --data-dir ")?.1.to_string()));
+    let said = log.find(|line| line.contains("| ended")).expect("it says so");
     thread::spawn(move || log.for_each(drop));
-    let (directory, rest) = said.as_ref().and_then(|it| it.split_once(" --only ")).expect("advice");
-    assert_eq!(rest, format!("{port} does"));
-    let mut again = kvstore(format!("{command} --only {port} --data-dir"));
-    again.arg(directory.trim_matches('\''));
-    let again = Server::spawn(again).expect("it starts again in another terminal");
-    wait_until("it is back", || serves(port));
-    drop(again);
+    assert_like(said, format!("{port} | ended (…). Enter starts it again"));
     wait_until("Enter has started it", || {
         demo.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         serves(port)
