@@ -194,9 +194,10 @@ fn a_tag_of_another_raft_cluster_fits_nothing() {
 #[test]
 fn clients_that_wait_leave_places_for_others() {
     let node = Node::memory().with(&["--max-connections=10"]).start();
-    let mut waiting = [(); 9].map(|()| node.connect());
-    waiting.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
-    assert_dismissed(&mut waiting[0]);
+    let [mut others @ .., mut ninth] = [(); 9].map(|()| node.connect());
+    begin_to_wait(&mut ninth, NONE, 999);
+    assert_dismissed(&mut ninth);
+    others.iter_mut().for_each(|wire| begin_to_wait(wire, NONE, 999));
     wait_until("there is a place", || put(&node, &[], "v").status == 204);
 }
 
