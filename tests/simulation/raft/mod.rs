@@ -80,7 +80,7 @@ bugs! {
 
     // Mostly caught by leader completeness.
     /// A leader commits an entry of an older term because a majority has it.
-    OlderTermCounted: random, 15_658..21_658;
+    OlderTermCounted: random, 39_888..99_888;
     TwoMembersChangedAtOnce: random, 745..2_745;
     WipedNodeKeepsItsId: random, 86..2_086;
 
@@ -105,7 +105,7 @@ bugs! {
     /// Keys that only the follower has stay after a transfer.
     SurplusKept: random, 257..2_257;
     /// Records of a transfer are taken although entries were applied since it began.
-    LateMergeTaken: random, 27_589..33_589;
+    LateMergeTaken: random, 27_589..87_589;
     ReadDuringTransfer: random, 360..2_360;
 
     // Caught by other checks.

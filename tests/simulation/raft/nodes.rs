@@ -175,7 +175,7 @@ impl Cluster {
             replica.tick();
             self.settle(index);
         }
-        // Whoever waits for an entry seals it.
+        // The thread that writes the log seals an entry when it is free.
         if self.net.one_in(3) {
             self.machines[index].replica.seal();
             self.settle(index);
