@@ -288,7 +288,7 @@ fn invalid_time(command: &[u8]) -> Error {
     Error::refused(format!("invalid expire time in '{command}' command"))
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn key(word: &[u8]) -> Result<&[u8]> {
     match word.len() {
         0 => Err(Error::refused("key is empty")),
