@@ -237,7 +237,8 @@ fn a_thread_that_cannot_be_started_costs_only_its_connection() {
         return skip("only root can start a server as another user");
     }
     // A limit of threads does not bind root, so the server runs as a user that nobody else is.
-    let other_user = ["--reuid", "54321", "--clear-groups"];
+    let user = (50_000 + std::process::id() % 10_000).to_string();
+    let other_user = ["--reuid", &user, "--clear-groups"];
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("kvstore");
     fs::copy(binary(), &program).unwrap();
