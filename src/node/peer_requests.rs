@@ -97,7 +97,8 @@ impl Node {
     /// first, once for all requests of an exchange.
     pub(crate) fn show_to_peer(&self, shards: Range<usize>, marks: &mut Marks) -> Result<()> {
         self.check_writable(|| false)?;
-        let positions = shards.map(|shard| self.store.position(shard));
+        // Without a log there is nothing to fsync, and no shard needs to be locked.
+        let positions = shards.filter(|_| self.log().is_some()).map(|it| self.store.position(it));
         marks.shown_to_peer = positions.fold(marks.shown_to_peer, u64::max);
         Ok(())
     }
