@@ -297,7 +297,7 @@ fn wait_until_it_serves(address: &str) {
 fn edit_lines() {
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     let is_plain = env::var("TERM").map_or(true, |terminal| terminal == "dumb");
-    // It refuses a terminal without a width, as some programs provide.
+    // `rlwrap` refuses a terminal without a width, as some programs provide.
     let size = || Command::new("stty").arg("size").stdin(process::Stdio::inherit()).output();
     let has_width = || size().is_ok_and(|size| !size.stdout.ends_with(b" 0\n"));
     if has_terminal && !is_plain && env::var_os(EDITS_LINES).is_none() && has_width() {

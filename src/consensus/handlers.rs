@@ -115,8 +115,13 @@ impl Consensus {
         let _applying = lock(&self.applying);
         lock(&self.replica).check_receiving(from)?;
         self.transfers.fetch_add(1, Ordering::SeqCst);
-        let records = self.store.prefetching(decode_all(records), |it| it.map_or(&[], |it| it.key));
-        records.map(|record| record.map(|record| self.store.apply(&record)).map(|()| 1)).sum()
+        let mut count = 0;
+        for record in self.store.prefetching(decode_all(records), |it| it.map_or(&[], |it| it.key))
+        {
+            self.store.apply(&record?);
+            count += 1;
+        }
+        Ok(count)
     }
 
     /// Handles `PEER INSTALL`: the store now has the leader's state up to the entry `base`.

@@ -30,7 +30,7 @@ pub fn pass_on(request: &HttpRequest, rest: &[u8], node: &Node) -> Result<HttpRe
     // A `HEAD` is forwarded as `GET`. The client gets only the head of the answer.
     let method = if method == "HEAD" { "GET" } else { &*method };
     let body = request.body.unwrap_or_default();
-    // It has admitted the request here, and all members have the same one.
+    // The password has admitted the request here, and all members have the same password.
     let password = request.header("authorization").map(String::from_utf8_lossy);
     let password = password.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
     let head = format!(

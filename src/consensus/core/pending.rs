@@ -3,7 +3,7 @@
 //! Each entry has a table of its own: from the hash of a key to the place of its record in the
 //! payload. The table goes as a whole when the entry is applied. So the replica is locked for a
 //! moment only, however many records there are. A lookup asks the tables from the newest to the
-//! oldest. They are few: one for each fsync since the last entry that was applied.
+//! oldest. They are few: one for each entry that is not applied yet.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
