@@ -36,13 +36,6 @@ pub struct ChangedKey {
     pub is_expiry_update: bool,
 }
 
-impl ChangedKey {
-    /// When it was written, in milliseconds since 1970.
-    pub fn at_ms(&self) -> u64 {
-        self.time >> COUNTER_BITS
-    }
-}
-
 /// The newest writes of this run, and how many there were.
 ///
 /// Invariants:
@@ -111,11 +104,12 @@ impl ChangeList {
         ((kept.count.saturating_sub(place) - lost) as usize, lost)
     }
 
-    /// When the oldest write after the first `place` was written, as far as the list has it.
+    /// When the oldest write after the first `place` was written, as far as the list has it, in
+    /// milliseconds since 1970.
     pub fn oldest_ms(&self, place: u64) -> Option<u64> {
         let kept = lock(&self.kept);
         let index = kept.index(place).unwrap_or(0);
-        kept.changes.get(index).map(ChangedKey::at_ms)
+        kept.changes.get(index).map(|oldest| oldest.time >> COUNTER_BITS)
     }
 
     /// Up to this hybrid time, all writes are among the first `place`. If there are no others,
