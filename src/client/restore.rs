@@ -63,11 +63,6 @@ impl MissingKeys {
         }
     }
 
-    /// Whether no key is missing.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// A text for each reason.
     pub fn texts(self) -> impl Iterator<Item = String> {
         let text = |(reason, (count, names))| format!("{count} keys, {names}: {reason}");
@@ -111,8 +106,8 @@ pub(super) fn restore(client: &mut Client, input: &mut impl BufRead) -> Result<b
     complain(&format!(
         "keys written: {written} (replaced: {replaced}), left out because they expired: {expired}"
     ));
-    let is_whole = missing.is_empty();
-    missing.texts().for_each(|text| complain(&format!("Error: not written: {text}")));
+    let missing: Vec<String> = missing.texts().collect();
+    missing.iter().for_each(|text| complain(&format!("Error: not written: {text}")));
     result?;
     if run_id(client)? != run_id_at_start
         && field(&info(client, "persistence")?, "aof_enabled") != Some("1")
@@ -120,7 +115,7 @@ pub(super) fn restore(client: &mut Client, input: &mut impl BufRead) -> Result<b
         let reason = "the server was restarted, and may have lost the first keys; restore again";
         return Err(Error::Fatal(reason.into()));
     }
-    Ok(is_whole)
+    Ok(missing.is_empty())
 }
 
 impl Restore<'_> {
