@@ -14,12 +14,10 @@ const SHOWN_BYTES_MAX: usize = 120;
 /// ```
 pub fn shown(words: impl AsRef<[u8]>) -> String {
     let words = words.as_ref();
-    match words.get(..SHOWN_BYTES_MAX) {
-        Some(start) if words.len() > start.len() => {
-            format!("{}... ({} bytes)", start.escape_ascii(), words.len())
-        }
-        _ => words.escape_ascii().to_string(),
+    if words.len() <= SHOWN_BYTES_MAX {
+        return words.escape_ascii().to_string();
     }
+    format!("{}... ({} bytes)", words[..SHOWN_BYTES_MAX].escape_ascii(), words.len())
 }
 
 /// Longest sentence that is shown whole, in bytes: the server's own refusals are shorter.
