@@ -1,18 +1,13 @@
 //! Writing JSON (RFC 8259).
 
-use std::fmt::Write;
-
 /// A string with its quotes. Bytes that are not UTF-8 become replacement characters.
 pub fn string(text: &[u8]) -> String {
     let mut out = String::from('"');
     for character in String::from_utf8_lossy(text).chars() {
         match character {
             '"' | '\\' => out.extend(['\\', character]),
-            control if control < ' ' || control == '\u{7f}' => {
-                // Writing to a String cannot fail.
-                let _ = write!(out, "\\u{:04x}", control as u32);
-            }
-            other => out.push(other),
+            _ if character.is_ascii_control() => out += &format!("\\u{:04x}", character as u32),
+            _ => out.push(character),
         }
     }
     out.push('"');

@@ -1,6 +1,5 @@
 //! The state of this node: JSON for the page, and the text format of Prometheus.
 
-use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
@@ -126,9 +125,9 @@ fn family(text: &mut String, name: &str, samples: impl IntoIterator<Item = (Stri
         _ => "gauge",
     };
     // Writing to a String cannot fail.
-    let _ = writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", meaning_of(name));
+    *text += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", meaning_of(name));
     for (labels, value) in samples {
-        let _ = writeln!(text, "{name}{labels} {value}");
+        *text += &format!("{name}{labels} {value}\n");
     }
 }
 
