@@ -80,12 +80,9 @@ impl Replicator for Eventual {
     }
 
     fn reasons_not_ready(&self, peers: &[PeerStatus]) -> Vec<String> {
-        let mut reasons = Vec::from_iter(self.0.removal());
-        if reasons.is_empty() {
-            let reason = is_refused(peers).or_else(|| self.0.why_not_called());
-            reasons.extend(reason.or_else(|| self.0.why_without_data()));
-        }
-        reasons
+        let refusal = self.0.removal().or_else(|| is_refused(peers));
+        let reason = refusal.or_else(|| self.0.why_not_called());
+        Vec::from_iter(reason.or_else(|| self.0.why_without_data()))
     }
 
     fn forget(&self, peer: &str) -> Result<()> {
