@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::info;
 
 use crate::clock;
-use crate::command::operation::{Action, Answer, Current, Operation, Shape};
+use crate::command::operation::{Answer, Current, Operation, Shape};
 use crate::consensus::core::proposal::Request as Proposed;
 use crate::consensus::{Consensus, Unsettled};
 use crate::error::{Error, Result};
@@ -57,8 +57,7 @@ impl RaftSession {
     /// appends nothing if none has expired.
     fn remove_expired(&mut self, keys: &[&[u8]]) -> Result<()> {
         // The leader deletes every expired value that an operation finds, even if it only reads.
-        let action = Action::Read(Shape::Count);
-        let operations = keys.iter().map(|key| Operation { key, action }).collect();
+        let operations = keys.iter().map(|key| Operation::read(key, Shape::Count)).collect();
         let request = Proposed { operations, ..Proposed::default() };
         self.consensus.write(&request, &mut self.unsettled).map(drop)
     }
