@@ -149,8 +149,6 @@ pub struct Status {
     pub advertised: String,
     /// How many clients wait for other nodes.
     pub waiting: usize,
-    /// How many introductions of other nodes were refused.
-    pub refused: u64,
     /// Who decides, if that is one node.
     pub leadership: Option<Leadership>,
 }

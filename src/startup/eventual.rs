@@ -58,7 +58,6 @@ impl Replicator for Eventual {
             peers: self.0.peers(),
             advertised: self.0.advertised_address(),
             waiting: self.0.waiting(),
-            refused: read(&self.0.inbound().refused.count),
             leadership: None,
         }
     }
