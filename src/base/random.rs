@@ -1,15 +1,13 @@
 //! Random numbers: for identifiers, and reproducible ones from a seed.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// 64 random bits. `std` has no random number generator, but the operating system provides the
 /// secret keys of [`RandomState`]. So a hash of the time with these keys is random.
 pub fn random_id() -> u64 {
-    let mut hasher = RandomState::new().build_hasher();
-    hasher.write_u128(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos());
     // 0 means "no node" in some formats.
-    hasher.finish().max(1)
+    RandomState::new().hash_one(SystemTime::now()).max(1)
 }
 
 /// The id of a run of a process. That of a later run is greater, if the clock is right: the time in
