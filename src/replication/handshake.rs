@@ -7,6 +7,7 @@ use log::{info, warn};
 
 use super::ReplicationManager;
 use super::receive::from_the_future;
+use super::write_admission::old_copy;
 use crate::clock::Clock;
 use crate::error::{Code, Error, Result};
 use crate::locks::lock;
@@ -37,8 +38,9 @@ impl Acceptor for ReplicationManager {
     }
 
     fn data_state(&self) -> Result<Introduction> {
-        if let Some(why) = self.exclusion() {
-            return Err(why);
+        // An old copy calls nobody, because it would bring back what was deleted since.
+        if self.is_old_copy.load(Ordering::Relaxed) {
+            return Err(old_copy());
         }
         // Not the time of now: a clock that is ahead leaves no mark where nobody writes.
         let clock = self.clock.latest();

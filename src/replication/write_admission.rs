@@ -83,16 +83,10 @@ impl ReplicationManager {
         self.signal_progress();
     }
 
-    /// Why this node is of no cluster any more. It calls nobody, because it would bring back what
-    /// was deleted since.
-    pub(super) fn exclusion(&self) -> Option<Error> {
-        self.is_old_copy.load(Ordering::Relaxed).then(old_copy)
-    }
-
     /// Why this node takes no writes, if they would be lost.
     pub fn removal(&self) -> Option<String> {
-        Some(if let Some(why) = self.exclusion() {
-            why.to_string()
+        Some(if self.is_old_copy.load(Ordering::Relaxed) {
+            old_copy().to_string()
         } else if lock(&self.members).is_removed() {
             REMOVED.into()
         } else if self.is_doubted() {
