@@ -183,7 +183,7 @@ impl ReplicationManager {
     /// Updates what this node publishes.
     fn update_claim(&self) -> Claim {
         let mut stability = lock(&self.stability);
-        let (set, ids) = self.set(stability.rule);
+        let (set, ids) = self.set(stability.rule).unwrap_or((0, BTreeMap::new()));
         if stability.enter(set, &ids, self.host.monotonic_ms()) {
             self.compare_soon();
         }
@@ -203,9 +203,9 @@ impl ReplicationManager {
         stability.claim()
     }
 
-    /// The set of the cluster, and the ids of its members by the numbers of their links. 0 if one
-    /// of them is not live, or if a run outside the set is connected.
-    fn set(&self, rule: Rule) -> (u64, BTreeMap<u64, u64>) {
+    /// The set of the cluster, and the ids of its members by the numbers of their links. `None` if
+    /// one of them is not live, or if a run outside the set is connected.
+    fn set(&self, rule: Rule) -> Option<(u64, BTreeMap<u64, u64>)> {
         let members = lock(&self.members);
         let own = (members.identity.node_id, members.identity.run_id);
         let holders = members.holders();
@@ -216,15 +216,13 @@ impl ReplicationManager {
             run.filter(|run| run.0 == *id)
         };
         let runs: Option<Vec<(u64, u64)>> = holders.iter().map(run).collect();
-        let Some(mut runs) = runs.filter(|runs| !runs.is_empty()) else {
-            return (0, BTreeMap::new());
-        };
+        let mut runs = runs.filter(|runs| !runs.is_empty())?;
         runs.push(own);
         let is_strange = |run: &(u64, u64)| !runs.contains(run);
         if rule != Rule::NonMembersMaySend && self.inbound.runs().iter().any(is_strange) {
-            return (0, BTreeMap::new());
+            return None;
         }
-        (set_of(runs), holders)
+        Some((set_of(runs), holders))
     }
 
     /// The links whose peers keep late tombstones from being dropped: those that are not live, or
