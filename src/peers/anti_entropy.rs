@@ -102,7 +102,7 @@ impl Comparison {
                     match theirs {
                         _ if theirs == ours[bucket] => {}
                         0 => empty |= 1 << bucket,
-                        _ => self.buckets.push_back(Place::start(*shard, bucket)),
+                        _ => self.buckets.push_back(Place { shard: *shard, bucket, after: None }),
                     }
                 }
                 if empty != 0 {

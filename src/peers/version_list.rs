@@ -41,11 +41,6 @@ pub struct Listed {
 }
 
 impl Place {
-    /// The start of a bucket's list.
-    pub fn start(shard: usize, bucket: usize) -> Place {
-        Place { shard, bucket, after: None }
-    }
-
     /// Longest part of the list that is sent for this place, in bytes.
     pub fn bytes_max(&self) -> usize {
         if self.after.is_some() { PART_BYTES } else { FIRST_PART_BYTES }
@@ -184,7 +179,8 @@ mod tests {
         for (index, key) in keys.iter().enumerate() {
             let version = Version { time: index as u64 + 1, origin: 1 };
             store.merge(&Record { version, key, value: Some(b"v"), expiry_ms: None }, |_| 0);
-            let place = Place::start(shard_of(key_hash(key)), bucket_of(key_hash(key)));
+            let hash = key_hash(key);
+            let place = Place { shard: shard_of(hash), bucket: bucket_of(hash), after: None };
             if !places.contains(&place) {
                 places.push(place);
             }
