@@ -194,9 +194,8 @@ impl Introduction {
         let nonsense = || Error::Corrupt("an introduction that makes no sense".into());
         let Response::Array(parts) = response else { return Err(nonsense()) };
         let lists: Option<Vec<_>> = parts.iter().map(strings).collect();
-        let [words, members, bans] =
-            <[_; 3]>::try_from(lists.ok_or_else(nonsense)?).map_err(|_| nonsense())?;
-        let introduction = Introduction::parse(&words)?;
+        let Some([words, members, bans]) = lists.as_deref() else { return Err(nonsense()) };
+        let introduction = Introduction::parse(words)?;
         if members.len() > MEMBERS_MAX || bans.len() > BANS_MAX {
             let (members, bans) = (members.len(), bans.len());
             return Err(bad(&format!(
@@ -204,11 +203,11 @@ impl Introduction {
                  {BANS_MAX} are taken"
             )));
         }
-        let members = members.into_iter().map(|member| {
+        let members = members.iter().map(|member| {
             let (id, address) = member.split_once(['@', IN_MEMORY])?;
             Some((parse_id(id)?, parse_host_port(address).ok()?, !member.contains(IN_MEMORY)))
         });
-        let bans = bans.into_iter().map(parse_id);
+        let bans = bans.iter().map(|id| parse_id(id));
         Ok(Introduction {
             members: members.collect::<Option<_>>().ok_or_else(nonsense)?,
             bans: bans.collect::<Option<_>>().ok_or_else(nonsense)?,
