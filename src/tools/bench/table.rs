@@ -103,11 +103,10 @@ pub(super) fn table(options: &BenchOptions, rounds: u32, servers: &[Measured]) -
     for (index, command) in COMMANDS.iter().take(commands).enumerate() {
         let spreads: Vec<_> = servers.iter().map(|server| server.spreads(index)).collect();
         for (server, spread) in servers.iter().zip(&spreads) {
+            let Some(spread) = spread else { continue };
             let names = ["  lowest", &server.server, "  highest"];
             for at in if rounds > 1 { &[1, 0, 2][..] } else { &[1] } {
-                if let Some(spread) = spread {
-                    row(names[*at], command, spread.map(|figure| format!("{:.0}", figure[*at])));
-                }
+                row(names[*at], command, spread.map(|figure| format!("{:.0}", figure[*at])));
             }
         }
         if let [Some(ours), Some(theirs)] = &spreads[..] {
