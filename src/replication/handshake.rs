@@ -60,7 +60,11 @@ impl Acceptor for ReplicationManager {
     }
 
     fn given(&self, by: &Introduction) {
-        self.note_given(by.node_id, by.run_id);
+        let number = lock(&self.members).find(by.node_id);
+        if let Some(link) = number.and_then(|number| self.links().get(&number).cloned()) {
+            lock(&link.shown).given = Some((by.run_id, self.has_keys()));
+            self.update_catching_up();
+        }
     }
 
     /// This node links back to a member.

@@ -88,15 +88,6 @@ impl ReplicationManager {
         self.host.monotonic_ms() < NETWORK_WITHIN_MS && members.by_link.values().any(is_open)
     }
 
-    /// A run of a peer has given everything that it had.
-    pub(super) fn note_given(&self, id: u64, run: u64) {
-        let number = lock(&self.members).find(id);
-        if let Some(link) = number.and_then(|number| self.links().get(&number).cloned()) {
-            lock(&link.shown).given = Some((run, self.has_keys()));
-            self.update_catching_up();
-        }
-    }
-
     /// Whether this node waits for what a peer has that has introduced itself: a node that has just
     /// started, and one that has begun without data until another node has given it some.
     pub(super) fn needs_data_of(&self, peer: &Introduction, is_new: bool) -> bool {
@@ -109,7 +100,7 @@ impl ReplicationManager {
             && (self.lacks_data() || is_new && (has_just_started() || got_nothing()))
     }
 
-    fn has_keys(&self) -> bool {
+    pub(super) fn has_keys(&self) -> bool {
         self.store.size().keys > 0
     }
 

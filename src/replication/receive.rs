@@ -6,6 +6,7 @@ use super::ReplicationManager;
 use crate::dates::http_time;
 use crate::error::{Error, Result};
 use crate::metrics;
+use crate::peers::acceptor::Acceptor;
 use crate::peers::inbound::Greeted;
 use crate::store::KeyValueStore;
 use crate::store::version::{COUNTER_BITS, HybridClock};
@@ -84,7 +85,7 @@ impl ReplicationManager {
                 self.inbound.refused.note(&from.entry.introduction.address, &why.to_string());
                 // What this node refuses is not missing here, if that is not everything.
                 if !self.lacks_data() {
-                    self.note_given(from.id(), from.entry.introduction.run_id);
+                    self.given(&from.entry.introduction);
                 }
             }
             Err(_) => {}
