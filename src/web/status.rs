@@ -124,7 +124,6 @@ fn family(text: &mut String, name: &str, samples: impl IntoIterator<Item = (Stri
         name if name.ends_with("_total") => "counter",
         _ => "gauge",
     };
-    // Writing to a String cannot fail.
     *text += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", meaning_of(name));
     for (labels, value) in samples {
         *text += &format!("{name}{labels} {value}\n");
