@@ -1,12 +1,11 @@
-//! The hash function of maps from keys: wyhash, with secrets drawn when the store is created. Skip
-//! this file on a first reading: it makes lookups faster, and changes no result.
+//! The hash function of maps from keys: wyhash, with secrets drawn at every start. Skip this file
+//! on a first reading: it makes lookups faster, and changes no result.
 //!
-//! **The problem.** `std` uses SipHash 1-3: 260 instructions for a short key. They are executed
-//! between the lookups of `store::prefetch`. A processor looks about 500 instructions ahead, so
-//! with SipHash it waits for the memory of at most two keys at a time.
+//! **The problem.** `std` uses SipHash 1-3: 260 instructions for a short key. A request in a
+//! pipeline hashes its key two or three times, once of them for `store::prefetch`.
 //!
 //! **The idea.** wyhash multiplies two words of 64 bits, XORs the halves of the product, and goes
-//! on with the next words: about 40 instructions. So several lookups wait for memory together.
+//! on with the next words: about 40 instructions.
 //!
 //! **Attackers.** Somebody who can make many keys collide turns a map into a list. Which keys
 //! collide depends on 256 secret bits, so nobody can compute such keys beforehand. SipHash also
@@ -18,21 +17,25 @@
 //! `runtime/hash64.go`.
 
 use std::hash::{BuildHasher, Hasher};
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use super::numbers::{u32_at, u64_at};
 use super::random::random_id;
 
-/// Creates the hashers for maps from keys. All maps of a store share the secrets, so the secrets
-/// stay in the processor's cache.
+/// Creates the hashers for maps from keys. All maps share the secrets, because drawing them takes
+/// longer than a request.
 #[derive(Clone, Debug)]
-pub struct Secrets(Arc<[u64; 4]>);
+pub struct Secrets(&'static [u64; 4]);
 
 impl Default for Secrets {
-    /// Draws new secrets at random.
     fn default() -> Self {
-        Secrets(Arc::new([(); 4].map(|()| random_id())))
+        static DRAWN: LazyLock<[u64; 4]> = LazyLock::new(draw_secrets);
+        Secrets(&DRAWN)
     }
+}
+
+fn draw_secrets() -> [u64; 4] {
+    [(); 4].map(|()| random_id())
 }
 
 /// Hashes one key. A `HashMap` also passes the key's length, which is ignored: wyhash includes it
@@ -59,6 +62,12 @@ impl Hasher for KeyHasher {
 
     #[inline]
     fn write_usize(&mut self, _len: usize) {}
+
+    /// A number is a hash already.
+    #[inline]
+    fn write_u64(&mut self, hash: u64) {
+        self.hash = hash;
+    }
 
     #[inline]
     fn finish(&self) -> u64 {
@@ -169,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn two_stores_hash_differently() {
-        assert_ne!(Secrets::default().hash_one("key"), Secrets::default().hash_one("key"));
+    fn two_starts_hash_differently() {
+        assert_ne!(draw_secrets(), draw_secrets());
     }
 }

@@ -7,59 +7,79 @@
 //! `GET` in a pipeline of 64. A processor can wait for the memory of several keys at the same time,
 //! but not across taking a lock, which waits for all loads before it.
 //!
-//! **The idea.** Take the locks of the next few keys first, look up all of the keys, and release
-//! the locks. The results are not used: the records are now in the cache, and the requests run as
-//! they would have run. A wrong or late guess changes no result. Valkey 8 does the same for its
-//! pipelines ("memory prefetching").
+//! **The idea.** Take each of the four steps for all of the next keys, before the next step. A step
+//! is a short loop in which no load depends on another, so its loads overlap. The results are not
+//! used: the records are now in the cache, and the requests run as they would have run. A wrong or
+//! late guess changes no result. Valkey 8 does the same for its pipelines ("memory prefetching").
 //!
-//! **What it is worth.** The throughput with prefetching, as a multiple of that without it:
-//! - `SET`: 1.2 times with a pipeline of 64, 1.17 times with one of 16.
-//! - `GET`: 1.3 times with a pipeline of 64, 1.16 times with one of 16.
-//! - `MGET` of 16 keys: 1.07 times.
-//! - `SET` with two peers, where the batches between nodes are prefetched too: 1.23 times.
+//! **What it is worth.** With 100,000 keys, the server answers so many times the requests:
+//! - `SET`: 1.25 with a pipeline of 64, and 1.06 with one of 16.
+//! - `GET`: 1.33 with a pipeline of 64, and 1.15 with one of 16.
 //!
-//! Recovery takes 0.8 of the time. These are medians of three alternated rounds, with 100,000 keys
-//! and [`crate::hasher`], which says why prefetching needs a short hash function. Four keys at a
-//! time did as well as eight and sixteen with these small records.
+//! Recovery and the batches between nodes are prefetched too.
 //!
 //! **The rule.** Prefetching never waits for a lock: it skips one that is taken. So two threads
 //! cannot wait for each other.
 
 use std::array;
+use std::borrow::Borrow;
+use std::hash::{BuildHasher, Hash};
 use std::hint::black_box;
 
 use super::KeyValueStore;
 use super::digest::{key_hash, shard_of};
 use super::expiry_update::{Logged, decode_log};
+use super::record::Entry;
 use crate::error::Result;
+use crate::hasher::Secrets;
 
 /// Most keys that are prefetched, and most locks that are held, at the same time.
-pub const PREFETCH_KEYS_MAX: usize = 8;
+pub const PREFETCH_KEYS_MAX: usize = 16;
+
+/// The hash of a key in a map. It equals every entry, so a lookup reads only control bytes: it
+/// returns the first slot that may be the key's.
+#[derive(Hash, Eq)]
+#[allow(clippy::derived_hash_with_manual_eq)]
+struct Guess(u64);
+
+impl PartialEq for Guess {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Borrow<Guess> for Entry {
+    fn borrow(&self) -> &Guess {
+        &Guess(0)
+    }
+}
 
 impl KeyValueStore {
     /// Loads the entries of the first keys into the cache, at most [`PREFETCH_KEYS_MAX`] of them.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let mut wanted: [(&[u8], usize); PREFETCH_KEYS_MAX] = [(&[], 0); PREFETCH_KEYS_MAX];
-        let mut count = 0;
-        for (slot, key) in wanted.iter_mut().zip(keys) {
-            let shard = shard_of(key_hash(key));
-            // Reads the lock without taking it, so that the memory of all locks is loaded at the
-            // same time.
-            black_box(self.shards[shard].0.is_poisoned());
-            *slot = (key, shard);
-            count += 1;
+        let (mut hashes, mut count) = ([(0, 0); PREFETCH_KEYS_MAX], 0);
+        for (place, key) in hashes.iter_mut().zip(keys) {
+            (*place, count) = ((key_hash(key), Secrets::default().hash_one(key)), count + 1);
         }
         if count < 2 {
             // With one key there is nothing to overlap, and its entry would be looked up twice.
             return;
         }
-        let wanted = &wanted[..count];
-        let shards: [_; PREFETCH_KEYS_MAX] = array::from_fn(|index| {
-            wanted.get(index).and_then(|(_, shard)| self.shards[*shard].0.try_lock().ok())
-        });
-        for ((key, _), shard) in wanted.iter().zip(&shards) {
-            let found = shard.as_ref().and_then(|shard| shard.get(key));
-            black_box(found.and_then(|entry| entry.bytes().last().copied()));
+        let (hashes, lock_of) = (&hashes[..count], |hash| &self.shards[shard_of(hash)].0);
+        // Reads the locks without taking them.
+        hashes.iter().for_each(|(hash, _)| _ = black_box(lock_of(*hash).is_poisoned()));
+        let shards: [_; PREFETCH_KEYS_MAX] =
+            array::from_fn(|index| lock_of(hashes.get(index)?.0).try_lock().ok());
+        let mut slots = [None; PREFETCH_KEYS_MAX];
+        for ((slot, shard), (_, guess)) in slots.iter_mut().zip(&shards).zip(hashes) {
+            let found = shard.as_ref().and_then(|shard| shard.map.get_key_value(&Guess(*guess)));
+            *slot = found.map(|(entry, ())| entry);
+        }
+        // `black_box` keeps the compiler from joining this step with the next one.
+        let records = black_box(slots.map(|slot| slot.map(Entry::bytes)));
+        for record in records.into_iter().flatten() {
+            // One byte of each cache line, if the record is short.
+            black_box(record[0] ^ record[record.len() / 2] ^ record[record.len() - 1]);
         }
     }
 
@@ -107,6 +127,18 @@ mod tests {
         store.prefetch([&b"key1"[..], b"key1", b"none", b""].into_iter());
         store.prefetch(std::iter::empty());
         assert_eq!((store.size(), store.shard_digest(0)), (size, digest));
+    }
+
+    #[test]
+    fn a_guess_nearly_always_finds_the_slot_of_its_key() {
+        let store = KeyValueStore::new();
+        let keys: Vec<String> = (0..10_000).map(|i| format!("key{i}")).collect();
+        keys.iter().for_each(|key| write_one_later(&store, key, Some(b"v")));
+        let is_found = |key: &&[u8]| {
+            let (shard, guess) = (store.lock_key(key).1, Guess(Secrets::default().hash_one(key)));
+            shard.map.get_key_value(&guess).is_some_and(|(entry, ())| entry.key() == *key)
+        };
+        assert!(keys.iter().map(String::as_bytes).filter(is_found).count() > 9_000);
     }
 
     #[test]
