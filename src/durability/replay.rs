@@ -66,11 +66,11 @@ pub fn read_segments(
         files.read(&name.to_string(), offset)?.0.read_to_end(&mut rest)?;
         let later = find_frames(&rest, offset, segment);
         if is_last && later.iter().all(|(synced, _)| *synced <= offset) {
-            let cut = rest.len();
-            warn!(
-                "{name}: a torn write at offset {offset} ({reason}), as a power loss or a crash \
-                 leaves it: {cut} bytes cut away"
-            );
+            // Zeros at the end were preallocated, or are a write of which nothing has arrived.
+            if let Some(cut) = rest.iter().rposition(|byte| *byte != 0).map(|last| last + 1) {
+                let torn = format!("{name}: a torn write at offset {offset} ({reason})");
+                warn!("{torn}, as a power loss or a crash leaves it: {cut} bytes cut away");
+            }
             segment.len = offset;
             continue;
         }

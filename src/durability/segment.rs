@@ -27,6 +27,7 @@
 //! - The CRC of a frame starts from the **salt** (`crc32(salt, bytes)` of zlib). So a client that
 //!   does not know the salt cannot store a value whose bytes look like a frame.
 //! - A **snapshot** ends with an empty frame. Without it the snapshot is incomplete.
+//! - The newest **log** may end with zeros, which are no frames ([`super::write_ahead_log`]).
 //!
 //! Format 1, which is read and never written, has no id: after the salt, an empty frame ends the
 //! header.

@@ -67,6 +67,28 @@ fn info_and_config_describe_the_log() {
 }
 
 #[test]
+fn a_raft_log_is_preallocated_and_a_start_takes_its_zeros_for_no_damage() {
+    let mut server = Node::raft().start();
+    let directory = server.directory();
+    let log = |number: u32| directory.join(format!("{number:010}.raftlog"));
+    let len = |number| fs::metadata(log(number)).unwrap().len();
+    let mut wire = server.connect();
+    wire.set("first", "v");
+    let before = len(1);
+    (0..20).for_each(|number| wire.set("k", &number.to_string()));
+    assert_eq!((len(1), wire.number("aof_current_size")), (before, before));
+    server.kill();
+    let mut server = server.start();
+    server.connect().check("SET last v; GET k -> +OK; '19'");
+    assert!(!server.log().contains("torn") && len(1) < 10_000, "{}", server.log());
+    // The zeros of the new log do not make up for the missing bytes.
+    fs::remove_file(log(1)).unwrap();
+    server.wait_for_log("writes are accepted");
+    server.kill();
+    server.start().connect().check("MGET first k last -> ['v', '19', 'v']");
+}
+
+#[test]
 fn everysec_syncs_within_a_second_or_so() {
     let server = Node::disk().start();
     let mut wire = server.connect();

@@ -4,6 +4,7 @@
 use super::*;
 use crate::durability::files::FileLayer;
 use crate::durability::manifest::SEGMENTS;
+use crate::durability::segment::FRAME_HEADER_BYTES;
 use crate::durability::tests::STRIDE;
 
 pub(super) type Files = Vec<(String, Vec<u8>)>;
@@ -42,7 +43,10 @@ fn one_log() -> (Files, Vec<(usize, String)>) {
     ];
     for step in steps {
         step().expect("taken");
-        states.push((disk.bytes(name).len(), follower.state()));
+        // Each step writes one frame. The file is longer, by its zeros.
+        let frames = states.len() * FRAME_HEADER_BYTES + follower.shared.log.end() as usize;
+        assert!(states[0].0 + frames < disk.bytes(name).len());
+        states.push((states[0].0 + frames, follower.state()));
     }
     (files_of(&disk), states)
 }

@@ -179,7 +179,7 @@ impl FileLayer for ModelDisk {
         }
         result?;
         let (disk, id) = (self.clone(), state.files.len() - 1);
-        Ok(Arc::new(ModelFile { disk, id }))
+        Ok(Arc::new(ModelFile { disk, id, place: Mutex::new(0) }))
     }
 
     fn create_over(&self, room: &str, name: &str) -> io::Result<Arc<dyn AppendFile>> {
@@ -202,7 +202,8 @@ impl FileLayer for ModelDisk {
             self.create(name)?;
         }
         let id = self.state().id(name)?;
-        ModelFile { disk: self.clone(), id }.append(&vec![0; bytes as usize])
+        let place = Mutex::new(self.bytes(name).len());
+        ModelFile { disk: self.clone(), id, place }.append(&vec![0; bytes as usize])
     }
 
     fn settle(&self, name: &str, synced: u64, len: u64) -> io::Result<()> {
@@ -266,6 +267,8 @@ impl FileLayer for ModelDisk {
 struct ModelFile {
     disk: ModelDisk,
     id: usize,
+    /// Where the next bytes go. The file may be longer, by zeros that were reserved.
+    place: Mutex<usize>,
 }
 
 impl AppendFile for ModelFile {
@@ -274,12 +277,16 @@ impl AppendFile for ModelFile {
         let had_power = state.has_power();
         let result = state.operate();
         let space = state.faults.space.unwrap_or(usize::MAX);
-        let reserved = state.files[self.id].reserved.min(bytes.len());
+        let mut place = self.place.lock().unwrap();
+        let zeros = state.files[self.id].now.len() - *place;
+        let reserved = (state.files[self.id].reserved + zeros).min(bytes.len());
         let fitting = bytes.len().min(space.saturating_add(reserved));
         if had_power {
             let content = &mut state.files[self.id];
-            content.now.extend_from_slice(&bytes[..fitting]);
-            content.reserved -= reserved;
+            let overwritten = *place..*place + zeros.min(fitting);
+            content.now.splice(overwritten, bytes[..fitting].iter().copied());
+            content.reserved -= reserved.saturating_sub(zeros);
+            *place += fitting;
             state.faults.space = state.faults.space.map(|space| space - (fitting - reserved));
         }
         result?;
