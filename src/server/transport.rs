@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Limits;
 
-/// How often a thread polls the socket before it sleeps. It yields the processor between two polls.
+/// How often a thread polls the socket before it sleeps. It yields the processor before each poll.
 /// Under full load the next request arrives while other threads run, and a poll costs less than
 /// going to sleep and being woken.
 const POLLS_MAX: u32 = 16;
@@ -26,9 +26,10 @@ pub struct Transport {
     blocking: bool,
     read_timeout: Option<Duration>,
     /// How often the next wait polls: the most after one in which it paid, and half as often after
-    /// one in which it did not. Polls that find nothing take the processor from other threads. A
-    /// new connection polls once, since thousands may connect at the same time.
+    /// one in which it did not. Polls that find nothing take the processor from other threads.
     polls: u32,
+    /// Whether the next wait polls at all.
+    pub may_poll: bool,
 }
 
 impl Transport {
@@ -37,7 +38,7 @@ impl Transport {
         // A reply is one write: waiting for more data (Nagle's algorithm) could only delay it.
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WRITE_SLICE))?;
-        Ok(Transport { stream, blocking: true, read_timeout: None, polls: 1 })
+        Ok(Transport { stream, blocking: true, read_timeout: None, polls: 1, may_poll: false })
     }
 
     /// Whether the client has closed the connection. Reads requests that arrived before that into
@@ -56,10 +57,9 @@ impl Transport {
         if timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err(ErrorKind::TimedOut.into());
         }
-        for polled in 0..=self.polls {
-            if polled > 0 {
-                thread::yield_now();
-            }
+        let polls = if self.may_poll { self.polls } else { 0 };
+        for polled in 1..=polls {
+            thread::yield_now();
             match self.read_now(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 done => {
@@ -232,10 +232,12 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut transport = Transport::new(Arc::new(listener.accept().unwrap().0)).unwrap();
         let mut buffer = [0; 10];
-        assert_eq!(transport.polls, 1, "a new client may be one of thousands");
+        client.write_all(b"the first is there at once").unwrap();
+        assert_eq!(transport.read(&mut buffer, None).unwrap(), 10);
+        assert!(transport.blocking, "a new client may be one of thousands");
 
-        client.write_all(b"there at once").unwrap();
-        for len in [10, 3] {
+        transport.may_poll = true;
+        for len in [10, 6] {
             assert_eq!(transport.read(&mut buffer, None).unwrap(), len);
             assert_eq!(transport.polls, POLLS_MAX, "the wait was short");
         }

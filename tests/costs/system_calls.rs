@@ -55,7 +55,6 @@ fn an_idle_connection_costs_no_system_calls() {
     wire.ask("PING\n", "PONG\n");
     thread::sleep(Duration::from_millis(500)); // What is measured is that nothing happens.
     let reads = traced.count("recvfrom");
-    // A thread reads once, polls at most 16 times and blocks in one more read: before the request
-    // and after it.
-    assert!(reads <= 2 * 18, "{reads} reads for one request");
+    // A thread reads the request. Then it polls at most 16 times, and blocks in one more read.
+    assert!(reads <= 18, "{reads} reads for one request");
 }
