@@ -11,6 +11,9 @@ write_1      set   1  1  leader     5000  writes, 1 client
 write_50     set  50  1  leader    60000  writes, 50 clients
 write_500    set 500  1  leader   100000  writes, 500 clients
 write_50x16  set  50 16  leader   600000  writes, 50 clients, pipeline 16 (etcd has none)
+limit_1      set   1  1  limit      5000  writes, 1 client: a server that only replicates, in the place of kvstore
+limit_50     set  50  1  limit     60000  the same, 50 clients
+limit_500    set 500  1  limit    100000  the same, 500 clients
 read_50      get  50  1  leader   120000  linearizable reads, 50 clients, at the leader
 read_spread  get  51  1  all       90000  the same, 51 clients, spread over the nodes
 read_50x16   get  50 16  leader  1500000  the same, at the leader, pipeline 16 (etcd has none)
@@ -32,7 +35,7 @@ for port in $kvstore_nodes $etcd_nodes 22021 22022 22023 $alone $alone_without_r
 done
 work=$(mktemp -d)
 trap 'exec 2>/dev/null; kill -9 $(jobs -p) || true; wait; rm -rf "$work"' EXIT
-cargo build --release --quiet --manifest-path "$here/Cargo.toml"
+cargo build --release --quiet --manifest-path "$here/Cargo.toml" --bins --example does_nothing
 cargo build --release --quiet --locked --manifest-path "$here/tests/.etcd/Cargo.toml" --target-dir "$here/target/etcd"
 etcd_load=$here/target/etcd/release/etcd-load
 declare -A pid
@@ -115,6 +118,7 @@ print_row() {
     rm "$work/$2.figures" "$work/$3.figures"
 }
 
+"$here/target/release/examples/does_nothing" "$work" >"$work/limit" &
 start_kvstore 22001 --raft
 for port in 22002 22003; do start_kvstore "$port" --raft --peer localhost:22001; done
 for port in $etcd_nodes; do start_etcd "$port"; done
@@ -152,6 +156,7 @@ for row in ${chosen//,/ }; do
             for system in $(in_turn "$round" kvstore etcd); do
                 ports=${system}_nodes ports=${!ports}
                 [ "$nodes" = all ] || ports=$("leader_of_$system")
+                [ "$nodes $system" != 'limit kvstore' ] || ports=$(cat "$work/limit")
                 round "$system" "$system" "$command" "$clients" "$pipeline" "$requests" $ports
             done
         done

@@ -108,8 +108,8 @@ memory)
     compare "memory, pipeline 64" "$ours" "$theirs" set,get 50 64 3200000
     ;;
 limit)
-    rustc -O -o "$work/does_nothing" "$here/tests/clients/does_nothing.rs"
-    "$work/does_nothing" >"$work/nothing" &
+    cargo build --release --quiet --manifest-path "$here/Cargo.toml" --example does_nothing
+    "$here/target/release/examples/does_nothing" >"$work/nothing" &
     start_redis theirs --appendonly no
     load "$theirs" 100000
     nothing=$(cat "$work/nothing")
