@@ -21,6 +21,7 @@ use super::crc32::{PartSums, crc32};
 use super::files::{FileLayer, ROOM, TEMPORARY};
 use super::inspection::{Recovered, SegmentFile};
 use super::segment::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, SegmentName};
+use super::write_ahead_log::ZEROS_BYTES;
 use crate::error::Result;
 use crate::numbers::{u32_at, u64_at};
 use crate::starting;
@@ -65,9 +66,11 @@ pub fn read_segments(
         let (name, mut rest) = (segment.name, Vec::new());
         files.read(&name.to_string(), offset)?.0.read_to_end(&mut rest)?;
         let later = find_frames(&rest, offset, segment);
+        // Preallocated zeros are no loss.
+        let zeros_max = if is_last && name.kind.is_raft() { ZEROS_BYTES as usize } else { 0 };
+        let cut = rest.len() - rest.iter().rev().take(zeros_max).take_while(|it| **it == 0).count();
         if is_last && later.iter().all(|(synced, _)| *synced <= offset) {
-            // Zeros at the end were preallocated, or are a write of which nothing has arrived.
-            if let Some(cut) = rest.iter().rposition(|byte| *byte != 0).map(|last| last + 1) {
+            if cut > 0 {
                 let torn = format!("{name}: a torn write at offset {offset} ({reason})");
                 warn!("{torn}, as a power loss or a crash leaves it: {cut} bytes cut away");
             }
@@ -76,9 +79,8 @@ pub fn read_segments(
         }
         found.lose(found.directory.damage(name, offset, reason))?;
         found.damaged.push(name);
-        let records: Vec<&[u8]> = later.iter().map(|(_, records)| *records).collect();
-        let records = records.concat();
-        let (lost, kept) = (rest.len() - records.len(), records.len());
+        let records: Vec<u8> = later.iter().flat_map(|(_, records)| *records).copied().collect();
+        let (lost, kept) = (cut.saturating_sub(records.len()), records.len());
         warn!("{name}: salvage: {lost} bytes are lost; {kept} bytes behind the damage are kept");
         take(RecordBatch { name, offset, records })?;
     }
@@ -168,15 +170,11 @@ fn read_frame(
     }
     records.resize(start + len, 0);
     input.read_exact(&mut records[start..])?;
-    if is_good(&header, &records[start..], salt) {
+    if u32_at(&header, 0) == crc32(crc32(salt, &header[4..]), &records[start..]) {
         return Ok(Ok(header));
     }
     records.truncate(start);
     Ok(Err("checksum does not match"))
-}
-
-fn is_good(header: &[u8], records: &[u8], salt: u32) -> bool {
-    u32_at(header, 0) == crc32(crc32(salt, &header[4..]), records)
 }
 
 /// A good frame found by [`find_frames`]: its field `synced`, and its records.

@@ -288,8 +288,12 @@ fn a_directory_that_comes_back_takes_writes_again() {
 
 /// A job that cleans up `*.log` may do that.
 #[test]
-fn a_log_that_is_removed_or_emptied_under_a_server_is_written_again() {
-    let changes: [fn(PathBuf) -> _; 2] = [fs::remove_file, |path| fs::write(path, "")];
+fn a_log_that_is_removed_emptied_or_replaced_under_a_server_is_written_again() {
+    let replace = |path: PathBuf| {
+        let copy = path.with_extension("copy");
+        fs::copy(&path, &copy).and_then(|_| fs::rename(copy, path))
+    };
+    let changes: [fn(PathBuf) -> _; 3] = [fs::remove_file, |path| fs::write(path, ""), replace];
     for (options, ending) in [(&[][..], ".log"), (&["--raft"], ".raftlog")] {
         for change in changes {
             let server = Node::disk().with(options).start();

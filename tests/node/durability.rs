@@ -75,7 +75,7 @@ fn a_raft_log_is_preallocated_and_a_start_takes_its_zeros_for_no_damage() {
     let mut wire = server.connect();
     wire.set("first", "v");
     let before = len(1);
-    (0..20).for_each(|number| wire.set("k", &number.to_string()));
+    (0..20).for_each(|number| wire.set("k", number.to_string()));
     assert_eq!((len(1), wire.number("aof_current_size")), (before, before));
     server.kill();
     let mut server = server.start();

@@ -114,8 +114,10 @@ impl ModelDisk {
 
 impl Content {
     fn survive(&self, random: &mut Random) -> Vec<u8> {
-        let (short, long) = (self.durable.len(), self.now.len());
-        assert!(short <= long, "files only grow between two fsyncs");
+        // A file is shorter than it was if its zeros were cut off.
+        let (mut now, short) = (self.now.clone(), self.durable.len().min(self.now.len()));
+        now.resize(self.durable.len().max(now.len()), 0);
+        let long = now.len();
         // Often at one of its ends, otherwise anywhere.
         let len = match random.below(4) {
             0 => short,
@@ -128,7 +130,7 @@ impl Content {
         for start in (0..len).step_by(PAGE_BYTES) {
             if all || random.one_in(2) {
                 let end = len.min(start + PAGE_BYTES);
-                bytes[start..end].copy_from_slice(&self.now[start..end]);
+                bytes[start..end].copy_from_slice(&now[start..end]);
             }
         }
         bytes
@@ -294,6 +296,17 @@ impl AppendFile for ModelFile {
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
+    }
+
+    fn end_with_zeros(&self, len: u64, zeros: u64) -> io::Result<()> {
+        let written = self.append(&vec![0; zeros as usize]);
+        *self.place.lock().unwrap() = len as usize;
+        let mut state = self.disk.state();
+        if state.has_power() {
+            let end = if written.is_ok() { len + zeros } else { len };
+            state.files[self.id].now.truncate(end as usize);
+        }
+        written
     }
 
     fn fsync(&self) -> io::Result<()> {
