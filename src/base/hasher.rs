@@ -60,16 +60,13 @@ impl Hasher for KeyHasher {
         self.hash = wyhash(key, self.hash, &self.secrets);
     }
 
-    #[inline]
     fn write_usize(&mut self, _len: usize) {}
 
     /// A number is a hash already.
-    #[inline]
     fn write_u64(&mut self, hash: u64) {
         self.hash = hash;
     }
 
-    #[inline]
     fn finish(&self) -> u64 {
         self.hash
     }

@@ -70,13 +70,18 @@ impl Transport {
                 }
             }
         }
-        self.polls = (self.polls / 2).max(1);
+        self.polls -= polls / 2;
         self.set_blocking(true)?;
         if self.read_timeout != timeout {
             self.stream.set_read_timeout(timeout)?;
             self.read_timeout = timeout;
         }
-        retry(|| (&*self.stream).read(buffer))
+        loop {
+            match (&*self.stream).read(buffer) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                done => return done,
+            }
+        }
     }
 
     /// Writes everything. While the client reads nothing, this reads the client's next requests
@@ -93,6 +98,10 @@ impl Transport {
         limits: &Limits,
         mut holding: impl FnMut(usize) -> io::Result<()>,
     ) -> io::Result<()> {
+        if !input.unread().is_empty() {
+            // The client is still sending, and may read nothing until it has finished.
+            self.set_blocking(false)?;
+        }
         let len = bytes.len();
         let mut progress: Option<Instant> = None;
         while !bytes.is_empty() {
@@ -133,7 +142,7 @@ impl Transport {
 
     fn read_now(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.set_blocking(false)?;
-        retry(|| (&*self.stream).read(buffer))
+        (&*self.stream).read(buffer)
     }
 
     fn set_blocking(&mut self, blocking: bool) -> io::Result<()> {
@@ -142,15 +151,6 @@ impl Transport {
             self.blocking = blocking;
         }
         Ok(())
-    }
-}
-
-fn retry(mut read: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
-    loop {
-        match read() {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            done => return done,
-        }
     }
 }
 

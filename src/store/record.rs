@@ -185,7 +185,7 @@ pub(crate) fn successive<'a, T>(
 /// Invariants:
 /// - The bytes are one well-formed record, from [`Record::encode`] or `rewrite`.
 /// - `an_entry_hashes_and_compares_as_its_key`, which `HashMap` lookups by `&[u8]` rely on.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq)]
 pub struct Entry(Box<[u8]>);
 
 impl Entry {
@@ -321,8 +321,6 @@ impl PartialEq for Entry {
         self.key() == other.key()
     }
 }
-
-impl Eq for Entry {}
 
 #[cfg(test)]
 mod tests {
