@@ -55,7 +55,7 @@ fn serve(mut client: TcpStream, replicates: bool) -> Result<()> {
     let (len, reply) = match &buffer[8..11] {
         b"SET" => (107, "+OK\r\n".to_string()),
         b"GET" => (36, format!("$64\r\n{:064}\r\n", 0)),
-        _ => return client.write_all(b"-ERR\r\n-ERR\r\n"),
+        _ => return client.write_all(&b"*2\r\n$0\r\n\r\n$0\r\n\r\n".repeat(2)),
     };
     client.set_nonblocking(!replicates)?;
     while read > 0 {
