@@ -20,8 +20,7 @@ use log::warn;
 use super::crc32::{PartSums, crc32};
 use super::files::{FileLayer, ROOM, TEMPORARY};
 use super::inspection::{Recovered, SegmentFile};
-use super::segment::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, SegmentName};
-use super::write_ahead_log::ZEROS_BYTES;
+use super::segment::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, SegmentName, ZEROS_BYTES};
 use crate::error::Result;
 use crate::numbers::{u32_at, u64_at};
 use crate::starting;
@@ -79,7 +78,8 @@ pub fn read_segments(
         }
         found.lose(found.directory.damage(name, offset, reason))?;
         found.damaged.push(name);
-        let records: Vec<u8> = later.iter().flat_map(|(_, records)| *records).copied().collect();
+        let records: Vec<&[u8]> = later.iter().map(|(_, records)| *records).collect();
+        let records = records.concat();
         let (lost, kept) = (cut.saturating_sub(records.len()), records.len());
         warn!("{name}: salvage: {lost} bytes are lost; {kept} bytes behind the damage are kept");
         take(RecordBatch { name, offset, records })?;

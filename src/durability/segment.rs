@@ -73,6 +73,8 @@ pub const FRAME_HEADER_BYTES: usize = 16;
 /// longer frame is damage.
 pub const FRAME_BYTES_MAX: usize = 128 * 1024 * 1024;
 const _: () = assert!(HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX <= FRAME_BYTES_MAX);
+/// Most preallocated zeros at the end of a log. In unit tests, a few frames use them up.
+pub(super) const ZEROS_BYTES: u64 = if cfg!(test) { 300 } else { 256 * 1024 };
 
 /// The kind of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -114,8 +114,9 @@ impl ModelDisk {
 
 impl Content {
     fn survive(&self, random: &mut Random) -> Vec<u8> {
-        // A file is shorter than it was if its zeros were cut off.
         let (mut now, short) = (self.now.clone(), self.durable.len().min(self.now.len()));
+        let cut = &self.durable[short..];
+        assert!(cut.iter().all(|byte| *byte == 0), "only zeros are cut off between two fsyncs");
         now.resize(self.durable.len().max(now.len()), 0);
         let long = now.len();
         // Often at one of its ends, otherwise anywhere.
