@@ -62,7 +62,7 @@ impl Hasher for KeyHasher {
 
     fn write_usize(&mut self, _len: usize) {}
 
-    /// A number is a hash already.
+    /// Takes the number as the hash: callers pass only hashes of keys.
     fn write_u64(&mut self, hash: u64) {
         self.hash = hash;
     }

@@ -12,7 +12,7 @@
 //! used: the records are now in the cache, and the requests run as they would have run. A wrong or
 //! late guess changes no result. Valkey 8 does the same for its pipelines ("memory prefetching").
 //!
-//! **What it is worth.** With 100,000 keys, the server answers so many times the requests:
+//! **What it is worth.** The throughput with 100,000 keys, as a multiple of that without it:
 //! - `SET`: 1.25 with a pipeline of 64, and 1.06 with one of 16.
 //! - `GET`: 1.33 with a pipeline of 64, and 1.15 with one of 16.
 //!
