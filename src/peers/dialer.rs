@@ -73,9 +73,9 @@ enum Stage {
         earliest_ms: u64,
         until_ms: u64,
     },
-    /// The driver is connecting, or is connected. `is_taken`: both nodes have introduced
-    /// themselves, and belong together.
-    Calling { began_ms: u64, is_taken: bool },
+    /// The driver is connecting, or is connected. The peer has an id once both nodes have
+    /// introduced themselves, and belong together.
+    Calling { began_ms: u64 },
     /// The node is no longer a peer.
     Ended,
 }
@@ -119,7 +119,7 @@ impl<C: Conversation> Dialer<C> {
                     Some(address) => return Step::Connect(address),
                     None => continue,
                 },
-                Stage::Calling { is_taken: false, .. } => Ok(None),
+                Stage::Calling { .. } if self.peer.id().is_none() => Ok(None),
                 Stage::Calling { .. } if self.must_ask(now_ms) => {
                     (self.asked_ms, self.jumps) = (Some(now_ms), self.acceptor.clock().jumps());
                     return Step::Send(vec![PeerRequest::Version, PeerRequest::Time]);
@@ -185,9 +185,6 @@ impl<C: Conversation> Dialer<C> {
         };
         answered(&self.acceptor, &self.peer, by)?;
         self.peer.set_peer(Some(by));
-        if let Stage::Calling { is_taken, .. } = &mut self.stage {
-            *is_taken = true;
-        }
         self.conversation.introduced(now_ms, by);
         Ok(())
     }
@@ -207,15 +204,14 @@ impl<C: Conversation> Dialer<C> {
     /// The connection was lost, or could not be made. A pause follows, unless the node is no longer
     /// a peer.
     pub fn broken(&mut self, now_ms: u64, error: Error) {
-        let (lasted_ms, has_talked) = match self.stage {
-            Stage::Calling { began_ms, is_taken } => (now_ms.saturating_sub(began_ms), is_taken),
-            _ => (0, false),
-        };
+        let has_talked = self.peer.id().is_some();
+        let is_long = matches!(self.stage, Stage::Calling { began_ms }
+            if now_ms > began_ms + CONVERSATION_MIN_MS);
         let has_refused = match self.acceptor.target(self.peer.number) {
             // This is no failure to report: removing the peer closed the socket.
             Target::Gone => {
                 self.stage = Stage::Ended;
-                return self.end(has_talked);
+                return self.end();
             }
             Target::Cut => {
                 self.peer.set_state(PeerState::Partitioned);
@@ -227,18 +223,17 @@ impl<C: Conversation> Dialer<C> {
                 if !was_live {
                     self.attempt += 1;
                 }
-                let is_short = lasted_ms <= CONVERSATION_MIN_MS;
-                if has_talked && !is_short && (was_live || !is_refused) {
+                if has_talked && is_long && (was_live || !is_refused) {
                     self.pause_ms = PAUSE_FIRST_MS;
                 }
                 self.peer.set_state(match error {
                     Error::Refused(refusal) => PeerState::Refused(refusal),
                     other => PeerState::Connecting(other.to_string()),
                 });
-                is_refused || has_talked && is_short
+                is_refused || has_talked && !is_long
             }
         };
-        self.end(has_talked);
+        self.end();
         let longest_ms = self.pause_ms - self.random.below((self.pause_ms / 2).max(1));
         let shortest_ms = if has_refused { longest_ms } else { longest_ms.min(PAUSE_FIRST_MS) };
         self.stage =
@@ -250,14 +245,14 @@ impl<C: Conversation> Dialer<C> {
     }
 
     /// Nobody is connected any more.
-    fn end(&mut self, has_talked: bool) {
+    fn end(&mut self) {
         let id = self.peer.id();
         self.peer.set_peer(None);
         if id.is_some() {
             self.acceptor.clock().lose(&self.peer.shown().advertised);
         }
         self.conversation.broken(id);
-        self.peer.note_end(has_talked);
+        self.peer.note_end(id.is_some());
     }
 
     /// Begins an attempt, and returns the address to connect to; `None` if there is none now.
@@ -268,7 +263,7 @@ impl<C: Conversation> Dialer<C> {
         };
         let address = addresses[self.attempt % addresses.len()].clone();
         self.peer.shown().address.clone_from(&address);
-        self.stage = Stage::Calling { began_ms: now_ms, is_taken: false };
+        self.stage = Stage::Calling { began_ms: now_ms };
         self.asked_ms = None;
         Some(address)
     }
