@@ -80,6 +80,7 @@ impl Entry {
     /// Appends the encoded entry to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (kind, payload) = self.kind_and_payload();
+        out.reserve(ENTRY_HEADER_BYTES + payload.len());
         out.extend_from_slice(&self.index.to_le_bytes());
         out.extend_from_slice(&self.term.to_le_bytes());
         out.push(kind);

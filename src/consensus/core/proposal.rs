@@ -72,6 +72,7 @@ impl Proposal {
     /// Adds a request, whose length must have been checked.
     pub fn push(&mut self, request: &Request) {
         let out = &mut self.0;
+        out.reserve(LEN_BYTES + request.len());
         out.resize(out.len().max(LEN_BYTES), 0);
         out.push(request.wants_answers.into());
         put_u32(request.watched.len(), out);
