@@ -248,6 +248,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_write_does_not_sleep_while_the_client_still_sends() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut transport = Transport::new(Arc::new(listener.accept().unwrap().0)).unwrap();
+        let (mut input, limits) = (ReadBuffer::default(), Limits::default());
+        for (unread, may_sleep) in [(0, true), (1, false)] {
+            input.room(&limits);
+            input.filled(unread);
+            transport.write_all(b"+OK\r\n", &mut input, &limits, |_| Ok(())).unwrap();
+            assert_eq!(transport.blocking, may_sleep);
+        }
+    }
+
     proptest! {
         #[test]
         fn the_buffer_stays_in_proportion(

@@ -170,8 +170,11 @@ fn a_check_finds_what_a_start_would_and_changes_nothing() {
 
     let log = file(&directory, ".log");
     let good = fs::read(&log).unwrap();
-    fs::write(&log, [&good[..], b"half a frame"].concat()).unwrap();
-    check("").expect(0, &sound, "…a torn write…");
+    // Only a log of Raft ends with zeros by design.
+    for torn in [b"half a frame", &[0; 12]] {
+        fs::write(&log, [&good[..], torn].concat()).unwrap();
+        check("").expect(0, &sound, "…a torn write…12 bytes cut away…");
+    }
     fs::write(&log, good).unwrap();
     flip_a_bit(&directory);
     let damaged = check("");
@@ -180,6 +183,18 @@ fn a_check_finds_what_a_start_would_and_changes_nothing() {
     check("--salvage").expect(0, "…", "…bytes are lost…");
     let _server = start(&directory, &["--salvage"]);
     check("").expect(1, "…", "…is used by another server…");
+}
+
+#[test]
+fn the_zeros_that_raft_writes_ahead_are_no_torn_write() {
+    let directory = TempDir::new().unwrap();
+    let server = start(directory.path(), &["--raft"]);
+    server.connect().set("key", "value");
+    drop(server);
+    assert!(fs::read(file(directory.path(), ".raftlog")).unwrap().ends_with(&[0; 100_000]));
+    let checked = run(kvstore("server 0 --check --raft --data-dir").arg(directory.path()), "");
+    checked.expect(0, "…are sound…", "…");
+    assert!(!checked.stderr.contains("torn write"), "{}", checked.stderr);
 }
 
 #[test]
