@@ -2,6 +2,8 @@
 # This server against redis-server on this machine, in alternation: ./tests/compare_with_redis.sh [what [rounds]]
 #   memory        SET and GET without any log, pipeline 1, 16 and 64 (the default)
 #   limit         the same for a server that replies without doing anything
+#   generators    the same as memory, by redis-benchmark with two threads, valkey-benchmark and kvstore bench
+#   profile       processor time, system calls and switches of threads for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
 #   wide          the same with keys that do not exist, with 500 connections, with values of 1 KiB and 64 KiB
 #   log           SET with a log on the disk, fsync every second and always
@@ -12,16 +14,23 @@
 #   large         8,000,000 of 10,000,000 keys: memory, throughput (one round of loading, 4 GB)
 #   rate          latency at 45,000 requests a second, about a third of what both can do
 #   connections   2,000 and 5,000 connections opened at once
-# 50 connections, 64-byte values, 16-byte keys, 100,000 keys that exist; medians and their ratio.
+# 50 connections, 64-byte values, 16-byte keys, 100,000 keys that exist; medians of the rounds.
+# The machine's speed changes from one second to the next. So rounds of requests are short and many, and each has its
+# own ratio: the table has their median, and before it the range of the middle half.
 # Another server that takes Redis's options: REDIS_SERVER=/path/to/valkey-server ./tests/compare_with_redis.sh
 set -eu
-what=${1:-memory} rounds=${2:-5} redis_server=${REDIS_SERVER:-redis-server}
+what=${1:-memory} redis_server=${REDIS_SERVER:-redis-server} benchmark=redis-benchmark
+case $what in
+memory | limit | wide | log) rounds=${2:-31} ;;
+*) rounds=${2:-5} ;;
+esac
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 work=$(mktemp -d)
 trap 'exec 2>/dev/null; kill -9 $(jobs -p) || true; wait; rm -rf "$work"' EXIT
-for tool in "$redis_server" redis-cli redis-benchmark python3; do
-    command -v "$tool" >/dev/null || { echo "$tool is missing (Debian: apt install redis-server redis-tools python3)" >&2; exit 1; }
-done
+need() { command -v "$1" >/dev/null || { echo "$1 is missing (Debian: apt install $2)" >&2; exit 1; }; }
+need "$redis_server" redis-server
+need redis-benchmark redis-tools
+need python3 python3
 cargo build --release --quiet --manifest-path "$here/Cargo.toml"
 
 # start_kvstore NAME [options]: sets $NAME to the port and $NAME_pid.
@@ -63,14 +72,15 @@ load_both() { # keys
     load "$theirs" "$1"
 }
 
-median() { sort -n | awk '{ a[NR] = $1 } END { print a[int((NR + 1) / 2)] }'; }
+quantile() { sort -n | awk -v q="$1" '{ a[NR] = $1 } END { print a[1 + int(q * (NR - 1) + 0.49)] }'; }
+median() { quantile 0.5; }
 
 # in_turn ROUND ONE OTHER: both; who comes first changes every round
 in_turn() { [ $(($1 % 2)) = 0 ] && echo "$2 $3" || echo "$3 $2"; }
 
 # measure PORT COMMANDS CONNECTIONS PIPELINE REQUESTS -> lines "SET,requests per second"
 measure() {
-    redis-benchmark -p "$1" -t "$2" -c "$3" -P "$4" -n "$5" -d "$value_bytes" -r "$keys" --csv |
+    $benchmark -p "$1" -t "$2" -c "$3" -P "$4" -n "$5" -d "$value_bytes" -r "$keys" --csv |
         sed -n 's/^"\([SG]ET\)","\([0-9.]*\)".*/\1,\2/p'
 }
 
@@ -84,9 +94,19 @@ compare() {
         done
     done >"$work/figures"
     for command in $(echo "$commands" | tr 'a-z,' 'A-Z '); do
-        row "$title" "$command" "$(sed -n "s/^kvstore,$command,//p" "$work/figures" | median)" \
-            "$(sed -n "s/^redis,$command,//p" "$work/figures" | median)"
+        for name in kvstore redis; do sed -n "s/^$name,$command,//p" "$work/figures" >"$work/$name.rates"; done
+        paste "$work/kvstore.rates" "$work/redis.rates" | awk '{ print $1 / $2 }' >"$work/ratios"
+        printf '%-36s %-4s %12.0f %12.0f %6.2f to %.2f %6.2f\n' "$title" "$command" \
+            $(for name in kvstore redis; do median <"$work/$name.rates"; done) \
+            $(for share in 0.25 0.75 0.5; do quantile "$share" <"$work/ratios"; done)
     done
+}
+
+# compare_pipelines TITLE KVSTORE_PORT REDIS_PORT [TIMES AS LONG]
+compare_pipelines() {
+    compare "$1, pipeline 1" "$2" "$3" set,get 50 1 $((40000 * ${4:-1}))
+    compare "$1, pipeline 16" "$2" "$3" set,get 50 16 $((400000 * ${4:-1}))
+    compare "$1, pipeline 64" "$2" "$3" set,get 50 64 $((800000 * ${4:-1}))
 }
 
 # seconds NAME: the median of the lines "NAME,nanoseconds" in $work/times
@@ -95,38 +115,80 @@ seconds() { sed -n "s/^$1,//p" "$work/times" | median | awk '{ print $1 / 1e9 }'
 # rss PID: its memory in KiB
 rss() { awk '/VmRSS/ { print $2 }' "/proc/$1/status"; }
 
-row() { awk -v t="$1" -v c="$2" -v o="$3" -v r="$4" 'BEGIN { printf "%-36s %-4s %12.'"${5:-0}"'f %12.'"${5:-0}"'f %6.2f\n", t, c, o, r, o / r }'; }
+row() { awk -v t="$1" -v c="$2" -v o="$3" -v r="$4" 'BEGIN { printf "%-36s %-4s %12.'"${5:-0}"'f %12.'"${5:-0}"'f %21.2f\n", t, c, o, r, o / r }'; }
 
-printf '%-36s %-4s %12s %12s %6s\n' "" "" kvstore "$(basename "$redis_server" -server)" ratio
+printf '%-36s %-4s %12s %12s %21s\n' "" "" kvstore "$(basename "$redis_server" -server)" ratio
 case $what in
 memory)
     start_kvstore ours
     start_redis theirs --appendonly no
     load_both 100000
-    compare "memory, pipeline 1" "$ours" "$theirs" set,get 50 1 200000
-    compare "memory, pipeline 16" "$ours" "$theirs" set,get 50 16 1600000
-    compare "memory, pipeline 64" "$ours" "$theirs" set,get 50 64 3200000
+    compare_pipelines memory "$ours" "$theirs"
     ;;
 limit)
     cargo build --release --quiet --manifest-path "$here/Cargo.toml" --example does_nothing
     "$here/target/release/examples/does_nothing" >"$work/nothing" &
     start_redis theirs --appendonly no
     load "$theirs" 100000
-    nothing=$(cat "$work/nothing")
-    compare "nothing, pipeline 1" "$nothing" "$theirs" set,get 50 1 200000
-    compare "nothing, pipeline 16" "$nothing" "$theirs" set,get 50 16 1600000
-    compare "nothing, pipeline 64" "$nothing" "$theirs" set,get 50 64 3200000
+    compare_pipelines nothing "$(cat "$work/nothing")" "$theirs"
+    ;;
+generators)
+    need valkey-benchmark valkey-tools
+    start_kvstore ours
+    start_redis theirs --appendonly no
+    load_both 100000
+    # With threads, it notices its end only four times a second. So its rounds are long.
+    benchmark='redis-benchmark --threads 2' compare_pipelines "two threads" "$ours" "$theirs" 5
+    benchmark=valkey-benchmark rounds=$((3 * rounds)) compare_pipelines valkey-benchmark "$ours" "$theirs"
+    measure() {
+        for reads in 0 100; do
+            "$here/target/release/kvstore" bench localhost "$1" --pipeline "$4" --reads "$reads" --keys "$keys" --seconds 1
+        done 2>/dev/null | awk '$2 == "SET" || $2 == "GET" { print $2 "," $3 }'
+    }
+    compare_pipelines "kvstore bench" "$ours" "$theirs"
+    ;;
+profile)
+    need perf linux-perf
+    start_kvstore ours
+    start_redis theirs --appendonly no
+    load_both 100000
+    ticks() { cut -d ' ' -f 14,15 "/proc/$1/stat"; } # Outside the kernel, and in it.
+    TIMEFORMAT='%R %U %S'
+    for pipeline in 1 16 64; do
+        count=$((pipeline == 1 ? 100000 : 2000000))
+        for round in $(seq "$rounds"); do
+            for name in $(in_turn "$round" ours theirs); do
+                pid=${name}_pid
+                before=$(ticks "${!pid}")
+                { time measure "${!name}" set,get 50 "$pipeline" $((count / 2)) >/dev/null; } 2>"$work/time"
+                after=$(ticks "${!pid}")
+                # Apart, because counting takes time.
+                perf stat -x , -o "$work/perf" -e raw_syscalls:sys_enter,context-switches -p "${!pid}" -- \
+                    redis-benchmark -p "${!name}" -t set,get -P "$pipeline" -n $((count / 2)) -d 64 -r "$keys" >/dev/null
+                echo "$before $after $(tail -n 1 "$work/time")" $(sed -n 's/^\([0-9]*\),.*/\1/p' "$work/perf") |
+                    awk -v n="$count" -v us=$((1000000 / $(getconf CLK_TCK))) \
+                        '{ print ($3 - $1) * us / n, ($4 - $2) * us / n, ($6 + $7) * 1e6 / n, 100 * ($6 + $7) / $5, $8 / n, $9 / n }' \
+                        >>"$work/$name.$pipeline"
+            done
+        done
+        column=0
+        for title in "us in the server" "us in its kernel" "us in the generator" "generator busy, %" "system calls" switches; do
+            column=$((column + 1))
+            row "pipeline $pipeline, $title" "" "$(cut -d ' ' -f "$column" "$work/ours.$pipeline" | median)" \
+                "$(cut -d ' ' -f "$column" "$work/theirs.$pipeline" | median)" 3
+        done
+    done
     ;;
 log)
     start_kvstore ours --data-dir "$work/everysec"
     start_redis theirs --appendonly yes --appendfsync everysec
-    compare "everysec, pipeline 16" "$ours" "$theirs" set 50 16 1600000
-    compare "everysec, pipeline 1" "$ours" "$theirs" set 50 1 200000
+    compare "everysec, pipeline 16" "$ours" "$theirs" set 50 16 300000
+    compare "everysec, pipeline 1" "$ours" "$theirs" set 50 1 30000
     start_kvstore ours_always --data-dir "$work/always" --fsync always
     start_redis theirs_always --appendonly yes --appendfsync always
-    compare "always, pipeline 1" "$ours_always" "$theirs_always" set 50 1 50000
-    compare "always, pipeline 16" "$ours_always" "$theirs_always" set 50 16 200000
-    compare "always, pipeline 1, 1 connection" "$ours_always" "$theirs_always" set 1 1 5000
+    compare "always, pipeline 1" "$ours_always" "$theirs_always" set 50 1 15000
+    compare "always, pipeline 16" "$ours_always" "$theirs_always" set 50 16 100000
+    compare "always, pipeline 1, 1 connection" "$ours_always" "$theirs_always" set 1 1 1000
     ;;
 recovery)
     start_kvstore ours --data-dir "$work/data"
@@ -165,20 +227,20 @@ wide)
     start_kvstore ours
     start_redis theirs --appendonly no
     load_both 100000
-    compare "500 connections, pipeline 1" "$ours" "$theirs" set,get 500 1 200000
-    compare "500 connections, pipeline 16" "$ours" "$theirs" set,get 500 16 1600000
+    compare "500 connections, pipeline 1" "$ours" "$theirs" set,get 500 1 40000
+    compare "500 connections, pipeline 16" "$ours" "$theirs" set,get 500 16 400000
     value_bytes=1024
-    compare "values of 1 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 200000
-    compare "values of 1 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 800000
+    compare "values of 1 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 30000
+    compare "values of 1 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 150000
     value_bytes=65536 keys=1000
-    compare "values of 64 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 40000
-    compare "values of 64 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 40000
+    compare "values of 64 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 8000
+    compare "values of 64 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 8000
     # The keys of the load are all there; those behind them are not.
     measure() {
         redis-benchmark -p "$1" -c "$3" -P "$4" -n "$5" -r 100000 --csv get missing:__rand_int__ |
             sed -n 's/^"get[^"]*","\([0-9.]*\)".*/GET,\1/p'
     }
-    compare "keys that do not exist, pipeline 16" "$ours" "$theirs" get 50 16 1600000
+    compare "keys that do not exist, pipeline 16" "$ours" "$theirs" get 50 16 400000
     ;;
 compaction)
     start_kvstore ours --data-dir "$work/data"
@@ -337,7 +399,7 @@ OPEN
     done
     ;;
 *)
-    echo "unknown: $what; one of memory, footprint, wide, log, recovery, compaction, replication, rate, load, large, connections" >&2
+    echo "unknown: $what; one of memory, limit, generators, profile, footprint, wide, log, recovery, compaction, replication, rate, load, large, connections" >&2
     exit 2
     ;;
 esac
