@@ -20,12 +20,19 @@ use log::warn;
 use crate::error::{Error, Result};
 
 /// The valid passwords. If there are none, the server accepts everybody.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Passwords {
     /// The password that is sent to other nodes and servers.
     pub first: Option<Vec<u8>>,
     /// Another password that is accepted.
     pub second: Option<Vec<u8>>,
+}
+
+/// Shows no password, because a program may log its configuration.
+impl std::fmt::Debug for Passwords {
+    fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
+        out.debug_struct("Passwords").field("is_set", &self.is_set()).finish()
+    }
 }
 
 impl Passwords {

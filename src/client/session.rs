@@ -43,7 +43,7 @@ pub(super) type KeptRequest = Vec<Vec<u8>>;
 /// - `a_new_connection_is_set_up_like_the_last_one`
 /// - `no_command_of_a_lost_transaction_takes_effect`
 /// - `a_wait_for_lost_writes_is_refused`
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct ConnectionState {
     /// The commands that have set up the connection, by their names. In this order, each one finds
     /// what it needs: `AUTH`, `HELLO`, `READONLY`, `SELECT`.

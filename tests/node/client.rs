@@ -228,6 +228,27 @@ fn a_reset_does_not_take_the_password_from_the_client() -> Result<()> {
 }
 
 #[test]
+fn neither_debug_output_nor_an_error_shows_the_password() -> Result<()> {
+    let (secret, other) = (&b"secret"[..], Server::with_password("other", &[]));
+    let has_secret =
+        |text: String| text.contains("secret") || text.contains(&format!("{secret:?}"));
+    let mut configuration = Configuration::default();
+    configuration.passwords.first = Some(secret.to_vec());
+    assert!(!has_secret(format!("{configuration:?}")));
+    for request in [&[b"auth", secret][..], &[b"HELLO", b"3", b"AUTH", b"default", secret]] {
+        let mut server = Server::with_password("secret", &[]);
+        let mut client = client_of(&[&server, &other], None)?;
+        client.checked(request)?;
+        assert!(!has_secret(format!("{client:?}")));
+        server.kill();
+        let error = client.get("k").unwrap_err().to_string();
+        assert!(error.contains("did not take the password"), "{error}");
+        assert!(!has_secret(error));
+    }
+    Ok(())
+}
+
+#[test]
 fn a_new_connection_has_the_database_and_the_protocol_of_the_last_one() -> Result<()> {
     let server = Server::start(&["--idle-timeout", "1"]);
     let mut client = client_of(&[&server], None)?;

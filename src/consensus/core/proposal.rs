@@ -55,8 +55,7 @@ impl Request<'_> {
 
     /// Returns an error if the request is longer than the leader accepts.
     pub fn check_length(&self) -> Result<()> {
-        let count = self.watched.len() + self.operations.len();
-        check_together(self.len(), count)
+        check_together(self.len(), self.watched.len() + self.operations.len())
     }
 }
 
@@ -86,12 +85,7 @@ impl Proposal {
     /// Whether a request fits into one exchange with those before it. A long request is sent by
     /// itself: with others, it could be longer than the leader accepts.
     pub fn has_room(&self, request: &Request) -> bool {
-        self.is_empty() || self.len() + request.len() <= EXCHANGE_BYTES
-    }
-
-    /// Length in bytes.
-    pub fn len(&self) -> usize {
-        self.0.len()
+        self.is_empty() || self.0.len() + request.len() <= EXCHANGE_BYTES
     }
 
     /// Whether the proposal has no requests.
@@ -296,7 +290,10 @@ mod tests {
     fn encoded(requests: &[Request]) -> Vec<u8> {
         let mut proposal = Proposal::default();
         requests.iter().for_each(|request| proposal.push(request));
-        assert_eq!(proposal.len(), LEN_BYTES + requests.iter().map(Request::len).sum::<usize>());
+        assert_eq!(
+            proposal.bytes().len(),
+            LEN_BYTES + requests.iter().map(Request::len).sum::<usize>()
+        );
         proposal.0
     }
 
