@@ -1,6 +1,7 @@
 //! A disk that is full, fails an fsync, or fails under load, and heals.
 
 use super::*;
+use crate::locks::lock;
 
 #[test]
 fn a_full_disk_makes_read_only_until_a_snapshot_succeeds() {
@@ -23,6 +24,18 @@ fn a_full_disk_makes_read_only_until_a_snapshot_succeeds() {
     driver.commit().expect("writable again");
     let found = recovered_map(&driver.disk).expect("starts");
     assert_eq!(found, live(&driver.store), "also what was shown while read-only");
+}
+
+#[test]
+fn the_check_of_the_files_goes_on_while_a_write_hangs() {
+    let (store, log) = open(&ModelDisk::default(), &configuration(FsyncPolicy::Everysec)).unwrap();
+    let compactor = Compactor { log: Arc::new(log), store: Arc::new(store), head: None };
+    let is_done = Latch::default();
+    std::thread::scope(|scope| {
+        let _writing = lock(&compactor.log.file);
+        scope.spawn(|| (compactor.check_files(), is_done.open()));
+        assert!(is_done.wait_timeout(Duration::from_secs(30)), "its thread reports the stall");
+    });
 }
 
 pub(super) fn disk_files(disk: &ModelDisk) -> Vec<(&'static str, &'static [u8])> {
