@@ -249,6 +249,20 @@ fn neither_debug_output_nor_an_error_shows_the_password() -> Result<()> {
 }
 
 #[test]
+fn a_password_that_another_server_quotes_is_not_shown() {
+    let quoting = fake(|mut stream| {
+        let reply = "-ERR unknown command 'AUTH', with args beginning with: 'secret' \r\n";
+        let _ = stream.write_all(reply.as_bytes());
+    });
+    let error = connect(&[&quoting], Some("secret"), SILENCE_TIMEOUT).unwrap_err().to_string();
+    let node = Server::with_password("secret", &["--peer", &quoting]);
+    node.wait_for_log("did not take the password");
+    for text in [error, node.log()] {
+        assert!(text.contains("did not take the password") && !text.contains("secret"), "{text}");
+    }
+}
+
+#[test]
 fn a_new_connection_has_the_database_and_the_protocol_of_the_last_one() -> Result<()> {
     let server = Server::start(&["--idle-timeout", "1"]);
     let mut client = client_of(&[&server], None)?;
