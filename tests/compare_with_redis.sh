@@ -2,10 +2,11 @@
 # This server against redis-server on this machine, in alternation: ./tests/compare_with_redis.sh [what [rounds]]
 #   memory        SET and GET without any log, pipeline 1, 16 and 64 (the default)
 #   limit         the same for a server that replies without doing anything
-#   generators    the same as memory, by redis-benchmark with two threads, valkey-benchmark and kvstore bench
+#   generators    the same as memory, by redis-benchmark with two threads, valkey-benchmark and kvstore bench,
+#                 and with one processor for the server and another for the load
 #   profile       processor time, system calls and switches of threads for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
-#   wide          the same with keys that do not exist, with 500 connections, with values of 1 KiB and 64 KiB
+#   wide          the same as memory with keys that do not exist, with 500 connections, with values of 1 KiB and 64 KiB
 #   log           SET with a log on the disk, fsync every second and always
 #   recovery      the start with 1,000,000 keys in the log
 #   compaction    latency at 20,000 writes a second, while the log is made short again
@@ -14,14 +15,15 @@
 #   large         8,000,000 of 10,000,000 keys: memory, throughput (one round of loading, 4 GB)
 #   rate          latency at 45,000 requests a second, about a third of what both can do
 #   connections   2,000 and 5,000 connections opened at once
-# 50 connections, 64-byte values, 16-byte keys, 100,000 keys that exist; medians of the rounds.
+# 50 connections, 64-byte values, 16-byte keys, 100,000 keys; medians of the rounds.
 # The machine's speed changes from one second to the next. So rounds of requests are short and many, and each has its
 # own ratio: the table has their median, and before it the range of the middle half.
 # Another server that takes Redis's options: REDIS_SERVER=/path/to/valkey-server ./tests/compare_with_redis.sh
 set -eu
 what=${1:-memory} redis_server=${REDIS_SERVER:-redis-server} benchmark=redis-benchmark
 case $what in
-memory | limit | wide | log) rounds=${2:-31} ;;
+memory | limit) rounds=${2:-31} ;;
+wide | log | generators) rounds=${2:-11} ;;
 *) rounds=${2:-5} ;;
 esac
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -72,7 +74,7 @@ load_both() { # keys
     load "$theirs" "$1"
 }
 
-quantile() { sort -n | awk -v q="$1" '{ a[NR] = $1 } END { print a[1 + int(q * (NR - 1) + 0.49)] }'; }
+quantile() { sort -g | awk -v q="$1" '{ a[NR] = $1 } END { print a[1 + int(q * NR)] }'; }
 median() { quantile 0.5; }
 
 # in_turn ROUND ONE OTHER: both; who comes first changes every round
@@ -138,14 +140,18 @@ generators)
     start_redis theirs --appendonly no
     load_both 100000
     # With threads, it notices its end only four times a second. So its rounds are long.
-    benchmark='redis-benchmark --threads 2' compare_pipelines "two threads" "$ours" "$theirs" 5
-    benchmark=valkey-benchmark rounds=$((3 * rounds)) compare_pipelines valkey-benchmark "$ours" "$theirs"
-    measure() {
-        for reads in 0 100; do
-            "$here/target/release/kvstore" bench localhost "$1" --pipeline "$4" --reads "$reads" --keys "$keys" --seconds 1
-        done 2>/dev/null | awk '$2 == "SET" || $2 == "GET" { print $2 "," $3 }'
-    }
-    compare_pipelines "kvstore bench" "$ours" "$theirs"
+    benchmark='redis-benchmark --threads 2' compare_pipelines "two threads" "$ours" "$theirs" 6
+    benchmark=valkey-benchmark compare_pipelines valkey-benchmark "$ours" "$theirs"
+    (
+        measure() {
+            for reads in 0 100; do
+                "$here/target/release/kvstore" bench localhost "$1" --pipeline "$4" --reads "$reads" --keys "$keys" --seconds 1
+            done 2>/dev/null | awk '$2 == "SET" || $2 == "GET" { print $2 "," $3 }'
+        }
+        compare_pipelines "kvstore bench" "$ours" "$theirs"
+    )
+    for pid in "$ours_pid" "$theirs_pid"; do taskset -a -p -c 0 "$pid" >/dev/null; done
+    benchmark='taskset -c 1 redis-benchmark' compare_pipelines "a processor each" "$ours" "$theirs"
     ;;
 profile)
     need perf linux-perf
@@ -182,8 +188,9 @@ profile)
 log)
     start_kvstore ours --data-dir "$work/everysec"
     start_redis theirs --appendonly yes --appendfsync everysec
-    compare "everysec, pipeline 16" "$ours" "$theirs" set 50 16 300000
-    compare "everysec, pipeline 1" "$ours" "$theirs" set 50 1 30000
+    # Each of these rounds has fsyncs of its own.
+    compare "everysec, pipeline 16" "$ours" "$theirs" set 50 16 1200000
+    compare "everysec, pipeline 1" "$ours" "$theirs" set 50 1 150000
     start_kvstore ours_always --data-dir "$work/always" --fsync always
     start_redis theirs_always --appendonly yes --appendfsync always
     compare "always, pipeline 1" "$ours_always" "$theirs_always" set 50 1 15000
@@ -227,12 +234,15 @@ wide)
     start_kvstore ours
     start_redis theirs --appendonly no
     load_both 100000
-    compare "500 connections, pipeline 1" "$ours" "$theirs" set,get 500 1 40000
-    compare "500 connections, pipeline 16" "$ours" "$theirs" set,get 500 16 400000
+    compare "500 connections, pipeline 1" "$ours" "$theirs" set,get 500 1 120000
+    compare "500 connections, pipeline 16" "$ours" "$theirs" set,get 500 16 1200000
     value_bytes=1024
+    load_both 100000
     compare "values of 1 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 30000
     compare "values of 1 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 150000
     value_bytes=65536 keys=1000
+    measure "$ours" set 50 16 10000 >/dev/null
+    measure "$theirs" set 50 16 10000 >/dev/null
     compare "values of 64 KiB, pipeline 1" "$ours" "$theirs" set,get 50 1 8000
     compare "values of 64 KiB, pipeline 16" "$ours" "$theirs" set,get 50 16 8000
     # The keys of the load are all there; those behind them are not.

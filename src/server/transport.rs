@@ -26,7 +26,7 @@ pub struct Transport {
     blocking: bool,
     read_timeout: Option<Duration>,
     /// How often the next wait polls: the most after one in which it paid, and half as often after
-    /// one in which it did not. Polls that find nothing take the processor from other threads.
+    /// one in which all polls found nothing. Such polls take the processor from other threads.
     polls: u32,
     /// Whether the next wait polls at all.
     pub may_poll: bool,
