@@ -314,6 +314,7 @@ LAG
     row "lag at 5,000 writes a second, ms" p50 "$(cut -d' ' -f1 "$work/lag.ours")" "$(cut -d' ' -f1 "$work/lag.theirs")" 2
     row "lag at 5,000 writes a second, ms" p99 "$(cut -d' ' -f2 "$work/lag.ours")" "$(cut -d' ' -f2 "$work/lag.theirs")" 2
     kill -9 "$ours_pid" "$ours_second_pid" "$ours_third_pid" "$theirs_pid" "$theirs_second_pid" "$theirs_third_pid"
+    wait 2>/dev/null
     start_kvstore ours
     start_redis theirs --appendonly no --repl-diskless-sync-delay 0
     load_both 1000000
