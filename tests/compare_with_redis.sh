@@ -4,7 +4,7 @@
 #   limit         the same for a server that replies without doing anything
 #   generators    the same as memory, by redis-benchmark with two threads, valkey-benchmark and kvstore bench,
 #                 and with one processor for the server and another for the load
-#   profile       processor time, system calls and switches of threads for a request (perf, as root)
+#   profile       processor time, system calls and context switches for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
 #   wide          the same as memory with keys that do not exist, with 500 connections, with values of 1 KiB and 64 KiB
 #   log           SET with a log on the disk, fsync every second and always
@@ -139,7 +139,7 @@ generators)
     start_kvstore ours
     start_redis theirs --appendonly no
     load_both 100000
-    # With threads, it notices its end only four times a second. So its rounds are long.
+    # With threads, redis-benchmark rounds its time up to 250 ms. So these rounds are long.
     benchmark='redis-benchmark --threads 2' compare_pipelines "two threads" "$ours" "$theirs" 6
     benchmark=valkey-benchmark compare_pipelines valkey-benchmark "$ours" "$theirs"
     (
@@ -168,7 +168,7 @@ profile)
                 before=$(ticks "${!pid}")
                 { time measure "${!name}" set,get 50 "$pipeline" $((count / 2)) >/dev/null; } 2>"$work/time"
                 after=$(ticks "${!pid}")
-                # Apart, because counting takes time.
+                # A second run, because perf slows the server down.
                 perf stat -x , -o "$work/perf" -e raw_syscalls:sys_enter,context-switches -p "${!pid}" -- \
                     redis-benchmark -p "${!name}" -t set,get -P "$pipeline" -n $((count / 2)) -d 64 -r "$keys" >/dev/null
                 echo "$before $after $(tail -n 1 "$work/time")" $(sed -n 's/^\([0-9]*\),.*/\1/p' "$work/perf") |
@@ -188,7 +188,7 @@ profile)
 log)
     start_kvstore ours --data-dir "$work/everysec"
     start_redis theirs --appendonly yes --appendfsync everysec
-    # Each of these rounds has fsyncs of its own.
+    # These rounds last over a second, so that each includes an fsync.
     compare "everysec, pipeline 16" "$ours" "$theirs" set 50 16 1200000
     compare "everysec, pipeline 1" "$ours" "$theirs" set 50 1 150000
     start_kvstore ours_always --data-dir "$work/always" --fsync always
