@@ -1,6 +1,6 @@
 //! Assertions whose failure shows what was found.
 
-use super::*;
+use std::time::{Duration, Instant};
 
 /// Asserts that `text` contains `part`.
 #[track_caller]

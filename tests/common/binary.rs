@@ -1,6 +1,14 @@
 //! Finds, builds and runs the `kvstore` binary under test.
 
-use super::*;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use tempfile::TempDir;
+
+use super::{Output, repository, run, split_args};
 
 /// Returns the path of the binary that Cargo built for these tests.
 ///

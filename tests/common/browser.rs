@@ -4,9 +4,19 @@
 //! sends JSON requests to `chromedriver`, as the W3C WebDriver specification describes. Elements
 //! are identified by CSS selectors.
 
-use super::*;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::{Condvar, Mutex};
+use std::thread;
+
 use serde_json::{Value, json};
-use std::sync::Condvar;
+use tempfile::TempDir;
+
+use super::{
+    ChildGuard, RawConnection, WAIT_TIMEOUT, command_from, have, http, lines_of, poll, wait_until,
+};
 
 /// How many browsers may run at once. Each one renders as fast as it can, so more would starve the
 /// servers of CPU time.

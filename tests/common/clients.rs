@@ -3,8 +3,11 @@
 //! Each program in `tests/clients` takes a port and an optional password, checks the server's
 //! replies itself, and prints `ok` if they were all correct.
 
-use super::*;
 use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::{Output, Server, repository, run, split_args, with_timeout};
 
 /// The password of test servers that require one.
 pub const PASSWORD: &str = "correct horse";

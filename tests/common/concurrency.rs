@@ -1,6 +1,7 @@
 //! Runs several clients at once, for example to keep writing while a test kills a node.
 
-use super::*;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 /// Sets a flag when it is dropped.
 struct StopOnDrop<'a>(&'a AtomicBool);

@@ -4,8 +4,11 @@
 //! tests need to send half a request, or to check for `\r\n`, so they use a [`RawConnection`]. Its
 //! methods for RESP are in [`super::transcript`].
 
-use super::*;
-use std::io::ErrorKind;
+use std::fmt::Debug;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+use super::WAIT_TIMEOUT;
 
 /// A TCP connection whose reads and writes time out after [`WAIT_TIMEOUT`].
 ///

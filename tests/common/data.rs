@@ -1,6 +1,6 @@
 //! Fills a node with keys, and exports them.
 
-use super::*;
+use super::{Output, Server, put_all, run_kvstore};
 
 /// Puts `key0`, `key1` and so on, each with a value of so many bytes.
 pub fn put_keys(server: &Server, count: usize, bytes: usize) {

@@ -1,6 +1,13 @@
 //! Support for tests of data directories: servers that must refuse one, and disks that fill up.
 
-use super::*;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::{Node, Server, assert_like, command_from, have, print_uncaptured, run};
 
 /// Starts a server on the data directory `directory`.
 pub fn start(directory: &Path, options: &[&str]) -> Server {

@@ -1,6 +1,8 @@
 //! Reads files of the repository, and creates files for a test to pass to a program.
 
-use super::*;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 /// Returns the root of the source tree.
 pub fn repository() -> &'static Path {

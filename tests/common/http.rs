@@ -8,8 +8,12 @@
 //!
 //! The client reads only bodies that have a `Content-Length`.
 
-use super::*;
+use std::fmt::Debug;
+use std::io::{BufRead, Read};
+
 use serde_json::Value;
+
+use super::{RawConnection, Server, is_like, transcript_steps};
 
 /// An HTTP response.
 #[derive(Debug)]

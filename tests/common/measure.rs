@@ -1,7 +1,7 @@
 //! Support for performance tests, which share the machine with unrelated load.
 
-use super::*;
-use std::sync::{MutexGuard, PoisonError};
+use std::fmt::Debug;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// How often [`measure_with_retries`] measures before it gives up.
 const ATTEMPTS_MAX: usize = 3;

@@ -16,7 +16,12 @@
 //! addresses are in 198.18.0.0/15, which is reserved for benchmarking networks. Creating namespaces
 //! needs root.
 
-use super::*;
+use std::fmt::Debug;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::{Server, have, skip};
 
 /// The number of /30 subnets that client links choose from. They all fit in 198.19.0.0/16.
 const CLIENT_SUBNETS: usize = 16_000;

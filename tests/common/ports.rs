@@ -5,9 +5,12 @@
 //! ephemeral range. The port is not reserved, but one process tries each port only once until it
 //! has gone through the whole range.
 
-use super::*;
+use std::fs;
+use std::net::TcpListener;
 use std::ops::Range;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use super::poll;
 
 /// Where the ephemeral range starts on Linux, unless it is configured otherwise.
 const DEFAULT_FIRST_EPHEMERAL_PORT: u16 = 32_768;

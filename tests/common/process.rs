@@ -3,9 +3,17 @@
 //! Inspection reads Linux's `/proc`. On other systems, each measurement reports a [`skip`] and
 //! returns zero. A test then passes its upper bound on that measurement, and still checks the rest.
 
-use super::*;
 use std::ffi::OsStr;
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
+use std::time::Duration;
+use std::{fs, thread};
+
+use super::{
+    have_proc, is_like, is_on_path, is_proc_mounted, split_args, temp_file_with, wait_until,
+};
 
 /// The unit of the CPU times in `/proc/PID/stat`.
 const CLOCK_TICK_MS: u64 = 10;

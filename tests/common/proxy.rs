@@ -1,6 +1,11 @@
 //! A TCP proxy that limits bandwidth, to simulate a slow network between two nodes.
 
-use super::*;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use super::listen;
 
 /// A throttled stream is forwarded in this many chunks per second, so that it trickles steadily
 /// instead of arriving in bursts.

@@ -9,9 +9,16 @@
 //! cluster.put("name", "Dylan");
 //! ```
 
-use super::*;
-use network::Network;
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use kvstore::client::{Client, SILENCE_TIMEOUT};
+
+use super::network::Network;
+use super::{
+    Node, Tmpfs, format_reply, poll, replication_field, replication_number, split_byte_args,
+    wait_until,
+};
 
 /// An election timeout that keeps failovers short, but is still long enough for a busy machine.
 pub const FAST_ELECTIONS: &str = "--election-timeout=300";

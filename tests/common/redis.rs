@@ -1,6 +1,12 @@
 //! A real Redis server, for differential tests that send the same commands to it and to a node.
 
-use super::*;
+use std::fmt::Debug;
+use std::process::Stdio;
+
+use kvstore::client::{Client, Response};
+use tempfile::TempDir;
+
+use super::{ChildGuard, command_from, free_port, have, wait_until};
 
 /// Returns whether `redis-server` and `redis-cli` are installed. If not, reports a [`skip`].
 pub fn have_redis() -> bool {

@@ -3,7 +3,11 @@
 //! During an upgrade, old and new nodes share a cluster and open each other's data directories.
 //! Testing that needs the real old binary. It is built once, and cached in the target directory.
 
-use super::*;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use super::{build_release, command_from, repository, run, skip, target_dir, with_timeout};
 
 /// The release that this version must stay compatible with.
 const COMMIT: &str = "c34e776adc34c03a6c277ff1b41dcda56bf4f60b";

@@ -4,7 +4,12 @@
 //! with `require!(have("ruby", "ruby"))`. If the program is missing, the test prints `SKIPPED` and
 //! passes. In CI it fails instead, so that a broken installation cannot silently disable tests.
 
-use super::*;
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use super::{clients_folder, python, run};
 
 /// Returns whether `program` is on the `PATH`. If not, reports a [`skip`] that names the Debian
 /// package to install.

@@ -3,8 +3,19 @@
 //! Most tests use a child process ([`Server`]), because that is what users run. A test that must
 //! restart its server uses a [`Node`] instead.
 
-use super::*;
+use std::fmt::Debug;
+use std::io::{BufRead, BufReader, Read};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread;
 use std::thread::JoinHandle;
+
+use kvstore::config::Configuration;
+use kvstore::server::NodeServer;
+
+use super::{Node, RawConnection, lines_of, poll, wait_until};
 
 /// A running server process. It is killed when dropped, and its log is printed if the test failed.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Reads and waits for what a node reports about itself in `PEERS`, `INFO`, `/readyz` and
 //! `/metrics`.
 
-use super::*;
+use super::{Server, assert_has, http, peer_row, query, readiness, wait_for_text, wait_until};
 
 /// Waits until `PEERS` says this of any peer.
 #[track_caller]

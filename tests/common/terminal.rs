@@ -4,10 +4,19 @@
 //! only in a terminal, so pipes cannot test either. `std` cannot create a pseudo-terminal, so the
 //! small program in `in_terminal.rs` does. It is compiled on first use, and needs a Unix system.
 
-use super::*;
+use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::process::ChildStdin;
+use std::io::{BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdin, Command};
+use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use tempfile::TempDir;
+
+use super::{ChildGuard, WAIT_TIMEOUT, binary, lines_of, repository, run, shell_quote, spawn};
 
 /// A program that runs in a pseudo-terminal. The terminal is closed when this is dropped.
 #[derive(Debug)]

@@ -13,7 +13,11 @@
 //! In an expected reply, `…` matches any text. [`RawConnection::read_reply`] describes how replies
 //! are written.
 
-use super::*;
+use std::io::{BufRead, Read};
+
+use kvstore::client::encode_request;
+
+use super::RawConnection;
 
 /// Splits a line into arguments at spaces. Text in single quotes is one argument, which may be
 /// empty or contain spaces. There are no escape sequences.
@@ -40,7 +44,7 @@ pub fn split_byte_args(line: &str) -> Vec<&[u8]> {
 pub fn encode_pipeline(requests: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for request in requests.split("; ") {
-        bytes.extend(resp(&split_byte_args(request)));
+        bytes.extend(encode_request(&split_byte_args(request)));
     }
     bytes
 }
@@ -113,7 +117,7 @@ impl RawConnection {
 
     /// Sends one request whose arguments may contain any bytes, and returns the reply.
     pub fn call(&mut self, args: &[&[u8]]) -> String {
-        self.send(resp(args));
+        self.send(encode_request(args));
         self.read_reply()
     }
 
@@ -159,7 +163,7 @@ impl RawConnection {
     #[track_caller]
     pub fn expect_value(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let value = value.as_ref();
-        self.send(resp(&[b"GET", key.as_ref()]));
+        self.send(encode_request(&[b"GET", key.as_ref()]));
         self.expect(format!("${}\r\n", value.len()));
         self.expect([value, b"\r\n"].concat());
     }

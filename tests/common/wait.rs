@@ -3,7 +3,8 @@
 //! A write to node A reaches node B some time later. A test that slept for a fixed time would be
 //! slow on an idle machine and flaky on a busy one, so tests poll for the state that they expect.
 
-use super::*;
+use std::thread;
+use std::time::{Duration, Instant};
 
 /// How long a test waits for anything before it fails. This is generous because the machine may be
 /// busy, and because some client libraries look for new nodes only every 30 seconds.

@@ -2,7 +2,7 @@
 //! mistake must fail its step, and each patch must turn its step from failing to passing.
 
 use super::{Compiler, Expected, Judge, apply_patch, patch_third_store, read_book_file};
-use crate::common::*;
+use crate::common::{have, in_threads, require};
 
 /// A row of a page's table under "Make a mistake".
 struct Mistake {

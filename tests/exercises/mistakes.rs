@@ -5,8 +5,11 @@
 //! Where the table says that the judge passes a mistake, nothing is asserted. With unlucky timing,
 //! the judge could find any of them.
 
+use std::process::Command;
+use std::{fs, thread};
+
 use super::{Compiler, Expected, Judge, patch_third_store, read_book_file};
-use crate::common::*;
+use crate::common::{have, repository, require, run};
 
 /// A row of the table.
 struct Mistake {

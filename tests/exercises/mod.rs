@@ -9,8 +9,14 @@ mod mistakes;
 mod recovery;
 
 use std::ffi::OsStr;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, thread};
 
-use crate::common::*;
+use tempfile::TempDir;
+
+use crate::common::{Output, binary, have, in_threads, repository, require, run};
 
 /// What the judge must say about one step.
 #[derive(Clone, Copy)]

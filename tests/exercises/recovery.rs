@@ -1,8 +1,14 @@
 //! The single-file stores recover from a torn write. The judge's `kill -9` almost never produces
 //! one, so these tests write the logs themselves.
 
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
 use super::Compiler;
-use crate::common::*;
+use crate::common::{ChildGuard, WAIT_TIMEOUT, free_port, poll, spawn, test_cases};
 
 /// A running node of a single-file store, without peers.
 struct SmallNode {

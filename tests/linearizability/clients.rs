@@ -5,9 +5,16 @@
 //! the history would blame the store for it. So unlike the real client, this one never retries: it
 //! records that the outcome is unknown, and continues with another server.
 
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use kvstore::client::{Response, open};
+use kvstore::random::Random;
+
 use super::{Condition, Event, Operation, Outcome, Recorder, State, Value};
-use crate::common::*;
-use kvstore::client::open;
+use crate::common::encode_pipeline;
 
 /// How long a client waits after a failure, so that an outage does not flood the history.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(10);

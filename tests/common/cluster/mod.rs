@@ -3,7 +3,11 @@
 //! These functions open a new connection on every call, so they keep working after a test has
 //! restarted a node. [`Node`] starts the nodes.
 
-use crate::common::*;
+use kvstore::client::{Client, Response};
+
+use crate::common::{
+    Server, http, split_args, split_byte_args, wait_for_matching_text, wait_for_text, wait_until,
+};
 
 mod node;
 pub use node::*;

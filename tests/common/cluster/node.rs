@@ -8,10 +8,20 @@
 //! node.restart(); // SIGKILL, then a new process on the same port and data directory
 //! ```
 
-use crate::common::*;
-use network::{Network, host};
 use std::ffi::OsStr;
+use std::fs;
 use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use crate::common::network::{Network, host};
+use crate::common::{
+    Server, Tmpfs, assert_ok, binary, free_port, kvstore, put_all, signal, start_slow_proxy,
+    ulimit_block_bytes, wait_for_peer_state, wait_for_reply,
+};
 
 /// The option that enables `PARTITION` and `HEAL`.
 pub const FAULT_INJECTION: &str = "--enable-fault-injection";
