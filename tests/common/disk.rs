@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{Node, Server, assert_like, command_from, have, print_uncaptured, run};
+use super::{Node, Server, assert_like, command_from, have, run, skip};
 
 /// Starts a server on the data directory `directory`.
 pub fn start(directory: &Path, options: &[&str]) -> Server {
@@ -61,7 +61,7 @@ pub struct Tmpfs {
 
 impl Tmpfs {
     /// Mounts a file system of `mib` MiB. If that fails, usually because the test does not run as
-    /// root, prints a notice and returns `None`.
+    /// root, reports a [`skip`] and returns `None`.
     pub fn mount(mib: u32) -> Option<Tmpfs> {
         if !have("mount", "mount") {
             return None;
@@ -71,9 +71,7 @@ impl Tmpfs {
         let mut command = command_from(format!("mount -t tmpfs -o size={mib}m none"));
         let output = run(command.arg(mount_point.path()), "");
         if output.code != Some(0) {
-            // Unlike `skip`, this is no failure in CI. Tests that use `Node::with_file_limit` cover
-            // failed log writes on every machine.
-            print_uncaptured(&format!("SKIPPED, no tmpfs can be mounted: {}", output.stderr));
+            skip(&format!("no tmpfs can be mounted: {}", output.stderr.trim()));
             return None;
         }
 

@@ -83,11 +83,7 @@ pub fn skip(reason: &str) {
 
     // The test runner names each thread after its test.
     let test_name = thread::current().name().unwrap_or("test").to_string();
-    print_uncaptured(&format!("SKIPPED {test_name}: {reason}"));
-}
 
-/// Prints a line to standard error. The test runner hides what a passing test prints with
-/// `eprintln!`, but not what it writes to the stream directly.
-pub(super) fn print_uncaptured(line: &str) {
-    let _ = writeln!(std::io::stderr(), "{line}");
+    // The runner hides what a passing test prints with `eprintln!`, but not a direct write.
+    let _ = writeln!(std::io::stderr(), "SKIPPED {test_name}: {reason}");
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::document::{Section, Step, Terminal, announces_server};
 use crate::common::{
     self, ChildGuard, WAIT_TIMEOUT, command_from, folder_with_scripts, free_ports_in, is_like,
-    lines_of, poll, shell_quote, strip_prompt, wait_until,
+    lines_of, poll, shell_quote, skip, strip_prompt, wait_until,
 };
 
 /// The ports that the pages use: two runs of consecutive ones.
@@ -69,7 +69,7 @@ impl Room {
         // The fourth store hashes its nodes' addresses, so on other ports the keys have other
         // owners. Step 12 of the judge tests the same behaviour on any ports.
         if section.uses("OWNERS") && self.namespace.is_none() {
-            eprintln!("left out: this section needs the page's own ports");
+            skip(&format!("{} needs the page's own ports, in a network namespace", section.name));
             return;
         }
 
