@@ -2,13 +2,13 @@
 
 use super::{Output, Server, put_all, run_kvstore};
 
-/// Puts `key0`, `key1` and so on, each with a value of so many bytes.
+/// Writes `count` keys, named `key0`, `key1` and so on, each with a value of length `bytes`.
 pub fn put_keys(server: &Server, count: usize, bytes: usize) {
     let value = "v".repeat(bytes);
     put_all(server, (0..count).map(|number| format!("key{number} {value}")));
 }
 
-/// Runs `kvstore export` at a node.
+/// Runs `kvstore export` against `server`.
 pub fn export(server: &Server, options: &str) -> Output {
     run_kvstore(format!("export localhost {} {options}", server.port))
 }

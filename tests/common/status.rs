@@ -3,39 +3,46 @@
 
 use super::{Server, assert_has, http, peer_row, query, readiness, wait_for_text, wait_until};
 
-/// Waits until `PEERS` says this of any peer.
+/// Waits until the reply to `PEERS` contains `part`, in the row of any peer. Returns that reply.
 #[track_caller]
 pub fn wait_for_peers(server: &Server, part: &str) -> String {
     wait_for_text(part, || query(server, "PEERS"))
 }
 
+/// Waits until `server` has no live link to the peer at `port`.
 #[track_caller]
 pub fn wait_until_lost(server: &Server, port: u16) {
-    let is_live = || peer_row(server, port).is_some_and(|row| row.contains("state=live"));
-    wait_until("the peer is lost", || !is_live());
+    wait_until("the peer is lost", || match peer_row(server, port) {
+        Some(row) => !row.contains("state=live"),
+        None => true,
+    });
 }
 
-/// Waits until `/readyz` refuses with this reason.
+/// Waits until `/readyz` fails and gives `reason`. Returns the status code and the body.
 #[track_caller]
 pub fn wait_until_not_ready(server: &Server, reason: &str) -> String {
-    let answer = wait_for_text(reason, || readiness(server));
-    assert_has(&answer, "503 ");
-    answer
+    let response = wait_for_text(reason, || readiness(server));
+    assert_has(&response, "503 ");
+    response
 }
 
+/// Waits until the field `name` of `INFO replication` equals `value`.
 #[track_caller]
 pub fn wait_for_field(server: &Server, name: &str, value: &str) {
     wait_for_text(&format!("\n{name}:{value}\r"), || query(server, "INFO replication"));
 }
 
-/// A series of `/metrics`, without `kvstore_`.
+/// Returns the value of a series in `/metrics`. `series` omits the prefix `kvstore_`.
 pub fn metric(server: &Server, series: &str) -> f64 {
-    let (metrics, start) = (http::get(server, "/metrics").text(), format!("kvstore_{series} "));
-    let value = metrics.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok());
+    let metrics = http::get(server, "/metrics").text();
+    let prefix = format!("kvstore_{series} ");
+
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
     value.unwrap_or_else(|| panic!("no {series} in {metrics}"))
 }
 
-/// How many keys a node itself holds. It says so also while it serves no client.
+/// Returns the number of keys in the node's own copy of database 0. Unlike `DBSIZE`, this also
+/// works while the node refuses clients.
 pub fn own_keys(server: &Server) -> usize {
     metric(server, "db_keys{db=\"db0\"}") as usize
 }

@@ -1,8 +1,13 @@
-//! Tests the judge by running it on stores whose verdicts are known: the four single-file stores,
-//! and the real store in both replication modes. This tests those stores as well.
+//! The exercises and the single-file stores work as the lessons say.
+//!
+//! - The judge gives the known verdicts on the four single-file stores and on the real store, and
+//!   its reports point to the defect: this file.
+//! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
+//! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
+//! - The single-file stores recover from a torn write: `recovery.rs`.
 //!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
-//! `judge.rs`, which lists its modules. This file and the modules below are its tests.
+//! `judge.rs`, and consists of the other files in this folder.
 
 mod lessons;
 mod mistakes;

@@ -12,7 +12,13 @@
 //! |---|---|
 //! | `cluster` | the nodes, and the steps that a test can make them take |
 //! | `runner` | the commands of the scripts, their output, and the safety checks |
-//! | `timeouts`, `durability`, `open_entry`, `edge_cases` | traces in Rust, for what a script would not show well |
+//!
+//! The other traces are written in Rust, because a script would not show them well:
+//!
+//! - A leader steps down, and a follower campaigns, at the right moment: `timeouts.rs`.
+//! - A node promises nothing that is not on its disk: `durability.rs`.
+//! - A leader that steps down does not drop the writes that it has accepted: `open_entry.rs`.
+//! - Duplicate and delayed messages, and slow state transfers, do no harm: `edge_cases.rs`.
 
 mod cluster;
 mod durability;

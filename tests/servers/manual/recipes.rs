@@ -92,8 +92,7 @@ fn the_side_project_recipe_restores_its_nightly_backup() {
     fs::write(machines.path(0, "backup.sh"), backup_script).unwrap();
     let crontab = code_blocks(RECIPES, "crontab").remove(0);
     let job = crontab.splitn(6, ' ').last().unwrap();
-    let run_job = || run(&mut machines.cron_shell(0, job), "");
-    run_job().success();
+    run(&mut machines.cron_shell(0, job), "").success();
 
     // The restore names Monday's backup, but the test may run on any day.
     let backups = machines.run(0, "ls ~/kvstore/backups").success();
@@ -103,7 +102,8 @@ fn the_side_project_recipe_restores_its_nightly_backup() {
     // The data is lost. The next job fails, and must leave the good backup alone.
     node.kill();
     fs::remove_dir_all(machines.path(0, "data")).unwrap();
-    assert_eq!(run_job().code, Some(1));
+    let failed_job = run(&mut machines.cron_shell(0, job), "");
+    assert_eq!(failed_job.code, Some(1));
 
     let _node = machines.start_server(0, server);
     machines.run(0, &restore).success();
@@ -133,19 +133,23 @@ fn the_three_machine_recipe_survives_the_loss_of_its_first_node() {
     let _third_node = machines.start_server(2, third);
     machines.wait_for_output(0, count_voters, "raft_voters:3");
 
-    // Wait for a leader with a read, because repeating a failed `INCR` could count twice.
-    let read = increment.replace("INCR visits", "DBSIZE >/dev/null && echo served");
-    let assert_next_count = |expected: &str| {
-        machines.wait_for_output(2, &read, "served");
-        assert_eq!(machines.run(2, increment).success().trim_end(), expected);
-    };
-    assert_next_count("1");
+    assert_next_count(&machines, increment, "1");
 
     first_node.kill();
-    assert_next_count("2");
+    assert_next_count(&machines, increment, "2");
 
     // Without the second node, there is a quorum only if the first has rejoined.
     let _first_node = machines.start_server(0, first_again);
     second_node.kill();
-    assert_next_count("3");
+    assert_next_count(&machines, increment, "3");
+}
+
+/// Runs the recipe's `increment` on the third machine, and asserts that it prints `expected`.
+#[track_caller]
+fn assert_next_count(machines: &Machines, increment: &str, expected: &str) {
+    // Wait for a leader with a read, because repeating a failed `INCR` could count twice.
+    let read = increment.replace("INCR visits", "DBSIZE >/dev/null && echo served");
+    machines.wait_for_output(2, &read, "served");
+
+    assert_eq!(machines.run(2, increment).success().trim_end(), expected);
 }

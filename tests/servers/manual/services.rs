@@ -111,14 +111,13 @@ fn set_halves_cut(network: &Network, is_cut: bool) {
 #[cfg(unix)]
 fn the_service_starts_with_its_unit_file_and_is_not_restarted_after_a_stop() {
     let unit = code_blocks(OPERATIONS, "systemd").remove(0);
-    let setting = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key));
-    assert_eq!(setting("ExecStop="), None);
-    assert_eq!(setting("Restart="), Some("on-failure"));
-    assert_eq!(setting("RestartForceExitStatus="), Some("SIGHUP"));
+    assert_eq!(find_setting(&unit, "ExecStop="), None);
+    assert_eq!(find_setting(&unit, "Restart="), Some("on-failure"));
+    assert_eq!(find_setting(&unit, "RestartForceExitStatus="), Some("SIGHUP"));
 
     let credentials = tempfile::tempdir().unwrap();
     fs::write(credentials.path().join("password"), "secret\n").unwrap();
-    let exec_start = setting("ExecStart=").expect("the unit starts a program");
+    let exec_start = find_setting(&unit, "ExecStart=").expect("the unit starts a program");
     let exec_start = exec_start.replace("/usr/local/bin/kvstore", &shell_quote(binary().display()));
 
     // With an empty `IFS`, a shell expands `${NAME}` as systemd does, without splitting words.
@@ -157,4 +156,9 @@ fn systemd_complaints(unit: &str) -> Vec<String> {
     let output = run(Command::new("systemd-analyze").arg("verify").arg(&file), "");
     let about_unit = output.stderr.lines().filter(|line| line.contains("kvstore.service"));
     about_unit.map(String::from).collect()
+}
+
+/// Returns the value in the line of a unit file that starts with `prefix`, such as `Restart=`.
+fn find_setting<'a>(unit: &'a str, prefix: &str) -> Option<&'a str> {
+    unit.lines().find_map(|line| line.strip_prefix(prefix))
 }
