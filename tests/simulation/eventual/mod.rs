@@ -145,7 +145,7 @@ schedules! {
     membership::clusters_do_not_mix_when_an_address_is_reused: 4, 800;
     membership::a_full_member_list_evicts_silent_in_memory_nodes: 1, 1;
 
-    readiness::a_node_that_finds_its_seed_late_is_unready_until_synced: 1, 1;
+    readiness::a_node_that_finds_its_seed_late_is_unready_until_synced: 3, 200;
     readiness::nodes_stay_ready_while_a_late_node_bootstraps: 1, 1;
     readiness::two_new_nodes_wait_for_the_node_with_the_data: 4, 200;
     readiness::a_local_write_does_not_end_a_bootstrap: 2, 20;

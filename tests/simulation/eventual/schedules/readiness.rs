@@ -14,10 +14,14 @@ use crate::eventual::node::has_value;
 use crate::network::NodeIndex;
 
 /// B starts while its seed A is down, gives up, and becomes ready as a new cluster. When A returns,
-/// B must not be ready again until it has A's data.
+/// and B's link has reached it, B must not be ready again until it has A's data.
+///
+/// If A dials B first, B stays ready until its own link connects. `cluster.md` states this limit.
 pub fn a_node_that_finds_its_seed_late_is_unready_until_synced(cluster: &mut Cluster) {
     fn is_ready_as_member(cluster: &Cluster) -> bool {
-        !cluster.nodes[B].knows_no_peer() && is_ready(cluster, B)
+        let peers = cluster.nodes[B].manager.peers();
+        let is_connected = peers.iter().any(|peer| peer.state != "connecting");
+        is_connected && is_ready(cluster, B)
     }
 
     cluster.start_full_mesh(&[Durable]);
