@@ -1,36 +1,228 @@
-//! The client library as a Rust program uses it: the builder, the typed methods and their errors.
+//! The client library as a Rust program uses it.
+//!
+//! - The typed methods send the right command, and convert its reply.
+//! - The settings of the builder, or of a URL, apply to every connection.
+//! - The type of an error tells a program what has happened.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::time::Duration;
 
-use kvstore::client::{Response, Ttl};
+use kvstore::client::{Client, Response, Ttl};
 use kvstore::error::{Code, Error, Result};
 
-use crate::common::*;
+use super::mocks::start_mock_that_always_replies;
+use crate::common::{Server, assert_has, assert_like, free_port, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Returns the code of a request that the server must have refused.
-#[track_caller]
-fn refusal_code<T: std::fmt::Debug>(result: Result<T>) -> Code {
-    match result {
-        Err(Error::Refused(refusal)) => refusal.code,
-        other => panic!("expected a refusal, got {other:?}"),
+#[test]
+fn put_get_and_delete_accept_any_bytes() -> Result<()> {
+    const KEY_BYTES_MAX: usize = 65_536;
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+    let all_bytes: Vec<u8> = (0..=255).collect();
+
+    client.put("key", &all_bytes)?;
+    client.put(&all_bytes, "")?;
+    assert_eq!(client.get("key")?, Some(all_bytes.clone()));
+    assert_eq!(client.get(&all_bytes)?, Some(vec![]));
+
+    client.delete("key")?;
+    assert_eq!(client.get("key")?, None);
+
+    // Only the length of a key is limited.
+    let result = client.put([b'k'; KEY_BYTES_MAX + 1], "v");
+    assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
+    assert_eq!(client.request(&[b"DBSIZE"])?, Response::Integer(1));
+    Ok(())
+}
+
+#[test]
+fn keys_expire() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    assert_eq!(client.ttl("key")?, Ttl::Missing);
+    let has_existed = client.expire("key", HOUR)?;
+    assert!(!has_existed);
+
+    client.put_with_ttl("key", "value", HOUR)?;
+    let Ttl::Remaining(remaining) = client.ttl("key")? else { panic!("the key has no expiry") };
+    assert!(HOUR / 2 < remaining && remaining <= HOUR, "{remaining:?}");
+
+    let had_expiry = client.persist("key")?;
+    assert!(had_expiry);
+    assert_eq!(client.ttl("key")?, Ttl::Persistent);
+
+    let has_existed = client.expire("key", Duration::from_millis(1))?;
+    assert!(has_existed);
+    wait_until("the key has expired", || !client.exists("key").unwrap());
+    Ok(())
+}
+
+#[test]
+fn a_tiny_ttl_is_accepted_and_a_huge_one_is_refused() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    // Rounded down to 0 ms, this would be refused.
+    client.put_with_ttl("key", "value", Duration::from_micros(1))?;
+
+    let result = client.put_with_ttl("key", "value", Duration::MAX);
+    assert_refused(result, Code::General);
+    Ok(())
+}
+
+#[test]
+fn a_counter_goes_up_and_down_but_does_not_overflow() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let count = client.increment("visits")?;
+    assert_eq!(count, 1);
+
+    let count = client.increment_by("visits", -5)?;
+    assert_eq!(count, -4);
+
+    let result = client.increment_by("visits", i64::MIN);
+    assert_refused(result, Code::General);
+    Ok(())
+}
+
+#[test]
+fn only_the_holder_of_a_lease_releases_it() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let alice_has_acquired = client.put_if_absent_with_ttl("lock", "alice", HOUR)?;
+    assert!(alice_has_acquired);
+    assert!(matches!(client.ttl("lock")?, Ttl::Remaining(_)));
+
+    let bob_has_acquired = client.put_if_absent("lock", "bob")?;
+    let bob_has_released = client.delete_if_equal("lock", "bob")?;
+    assert!(!bob_has_acquired);
+    assert!(!bob_has_released);
+
+    let alice_has_released = client.delete_if_equal("lock", "alice")?;
+    let bob_has_acquired = client.put_if_absent("lock", "bob")?;
+    assert!(alice_has_released);
+    assert!(bob_has_acquired);
+    Ok(())
+}
+
+/// A queued command has no result until `EXEC`, so the method would have nothing true to return.
+#[test]
+fn a_typed_method_is_not_queued_in_a_transaction() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    client.command(["MULTI"])?;
+    let typed_result = client.put_if_absent("lock", "alice");
+    client.command(["INCR", "visits"])?;
+    let replies = client.command(["EXEC"])?;
+
+    assert!(matches!(typed_result, Err(Error::Usage(_))), "{typed_result:?}");
+    assert_eq!(replies, Response::Array(vec![Response::Integer(1)]));
+    Ok(())
+}
+
+#[test]
+fn a_scan_returns_each_matching_key_once() -> Result<()> {
+    // Enough keys for several pages.
+    const USER_COUNT: usize = 2_000;
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let mut request = vec!["MSET".to_string()];
+    let mut expected = BTreeSet::new();
+    for number in 0..USER_COUNT {
+        request.extend([format!("user:{number}"), "a".into()]);
+        request.extend([format!("post:{number}"), "b".into()]);
+        expected.insert(format!("user:{number}").into_bytes());
     }
+    client.command(&request)?;
+
+    let keys = client.scan("user:*").collect::<Result<Vec<_>>>()?;
+
+    assert_eq!(keys.len(), expected.len());
+    assert_eq!(BTreeSet::from_iter(keys), expected);
+    Ok(())
+}
+
+/// Otherwise a loop that only logs its errors would run forever.
+#[test]
+fn a_scan_ends_after_its_first_error() -> Result<()> {
+    let mut server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+    server.kill();
+
+    let results: Vec<_> = client.scan("*").take(2).collect();
+
+    assert!(matches!(results[..], [Err(Error::Unreachable(_))]), "{results:?}");
+    Ok(())
+}
+
+#[test]
+fn a_raw_request_returns_an_error_reply_as_a_response() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let reply = client.request(&[b"JUMP"])?;
+
+    assert!(matches!(reply, Response::Error(..)), "{reply:?}");
+    Ok(())
+}
+
+/// A server ignores an empty request, so the client would wait for a reply in vain.
+#[test]
+fn an_empty_request_is_not_sent() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let error = client.request(&[]).unwrap_err();
+
+    assert_eq!(error.to_string(), "a request needs a command");
+    Ok(())
+}
+
+/// The server sends no reply to `SHUTDOWN`, and only closes the connection.
+#[test]
+fn a_shutdown_is_reported_as_a_success() -> Result<()> {
+    let mut server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let reply = client.request(&[b"SHUTDOWN"])?;
+
+    assert_eq!(reply, Response::Simple("OK".into()));
+    assert_eq!(server.exit_code(), Some(0));
+    Ok(())
+}
+
+#[test]
+fn a_displayed_reply_has_its_control_characters_escaped() -> Result<()> {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server.address())?;
+
+    let reply = client.command(["ECHO", "a\x1bb"])?;
+
+    assert_eq!(reply.to_string(), "a\\x1bb");
+    Ok(())
 }
 
 #[test]
 fn the_builder_sets_up_every_connection() -> Result<()> {
-    let first = Server::with_password("secret", &[]);
+    let mut first = Server::with_password("secret", &[]);
     let second = Server::with_password("secret", &[]);
     let builder = Client::builder()
         .addresses([first.address(), second.address()])
         .password("secret")
         .database(3);
-    assert!(!format!("{builder:?}").contains("secret"));
+    assert!(!format!("{builder:?}").contains("secret"), "the debug output shows the password");
     let mut client = builder.connect()?;
 
     // After the failover, the client must authenticate and select the database again.
-    drop(first);
+    first.kill();
     client.put("key", "value")?;
 
     let observer = Client::builder().address(second.address()).password("secret");
@@ -54,159 +246,73 @@ fn a_url_has_the_address_the_password_and_the_database() -> Result<()> {
     Ok(())
 }
 
+/// A client has one password and one database for all its servers, so it would have to ignore the
+/// settings of one URL.
+#[test]
+fn urls_that_differ_in_more_than_their_address_are_rejected() -> Result<()> {
+    let host = start_mock_that_always_replies("+OK");
+
+    for (urls, setting) in [
+        (["redis://HOST/1", "redis://HOST/2"], "database"),
+        (["redis://HOST", "redis://HOST/2"], "database"),
+        (["redis://:one@HOST", "redis://:two@HOST"], "user or password"),
+    ] {
+        let error = connect_to_urls(urls, &host).unwrap_err();
+        assert_like(error.to_string(), format!("…the URLs differ in their {setting}…"));
+    }
+
+    // Database 0 is the default, and a plain address has no settings that could conflict.
+    connect_to_urls(["redis://HOST/0", "redis://HOST"], &host)?;
+    connect_to_urls(["redis://:one@HOST/2", "HOST"], &host)?;
+    Ok(())
+}
+
 #[test]
 fn invalid_settings_are_usage_errors() {
     let server = Server::with_password("secret", &[]);
-    let builder = Client::builder().address(server.address()).password("secret");
+    let valid = Client::builder().address(server.address()).password("secret");
 
     for (builder, cause) in [
         (Client::builder(), "at least one server"),
-        (builder.clone().timeout(Duration::ZERO), "timeout"),
-        (builder.clone().url("rediss://localhost"), "TLS"),
-        (builder.clone().database(1_000_000), "rejected SELECT 1000000"),
-        (builder.clone().password("wrong"), "rejected the password"),
+        (valid.clone().timeout(Duration::ZERO), "timeout"),
+        (valid.clone().url("rediss://localhost"), "TLS"),
+        (valid.clone().database(1_000_000), "rejected SELECT 1000000"),
+        (valid.clone().password("wrong"), "rejected the password"),
     ] {
         let error = builder.connect().unwrap_err();
-        assert!(matches!(&error, Error::Usage(message) if message.contains(cause)), "{error:?}");
+        let Error::Usage(message) = error else { panic!("not a usage error: {error:?}") };
+        assert_has(message, cause);
     }
 }
 
 #[test]
 fn an_address_without_a_port_gets_advice() {
     let error = Client::connect("localhost").unwrap_err();
-    assert!(error.to_string().contains("expected host:port"), "{error}");
-}
 
-#[test]
-fn the_timeout_ends_a_request_to_a_silent_server() -> Result<()> {
-    let address = format!("127.0.0.1:{}", listen(never_reply));
-    let timeout = Duration::from_millis(50);
-    let mut client = Client::builder().address(address).timeout(timeout).connect()?;
-
-    let error = client.get("key").unwrap_err();
-    assert!(error.to_string().contains("silent for 0.05 s"), "{error}");
-    assert!(matches!(client.increment("visits"), Err(Error::OutcomeUnknown(_))));
-    Ok(())
-}
-
-#[test]
-fn the_longest_timeout_does_not_overflow() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client =
-        Client::builder().address(server.address()).timeout(Duration::MAX).connect()?;
-
-    client.command(["FLUSHALL"])?;
-    Ok(())
-}
-
-#[test]
-fn keys_expire() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client = Client::connect(&server.address())?;
-    assert_eq!(client.ttl("key")?, Ttl::Missing);
-    assert!(!client.expire("key", HOUR)?);
-
-    client.put_with_ttl("key", "value", HOUR)?;
-    let Ttl::Remaining(remaining) = client.ttl("key")? else { panic!("the key has no expiry") };
-    assert!(HOUR / 2 < remaining && remaining <= HOUR, "{remaining:?}");
-
-    assert!(client.persist("key")?);
-    assert_eq!(client.ttl("key")?, Ttl::Persistent);
-    assert!(client.expire("key", Duration::from_millis(1))?);
-    wait_until("the key has expired", || !client.exists("key").unwrap());
-
-    // Rounded down to 0 ms, this would be refused.
-    client.put_with_ttl("key", "value", Duration::from_micros(1))?;
-    assert_eq!(refusal_code(client.put_with_ttl("key", "value", Duration::MAX)), Code::General);
-    Ok(())
-}
-
-#[test]
-fn counters_count() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client = Client::connect(&server.address())?;
-
-    assert_eq!(client.increment("visits")?, 1);
-    assert_eq!(client.increment_by("visits", -5)?, -4);
-    assert_eq!(refusal_code(client.increment_by("visits", i64::MIN)), Code::General);
-    Ok(())
-}
-
-#[test]
-fn only_the_holder_of_a_lease_releases_it() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client = Client::connect(&server.address())?;
-
-    assert!(client.put_if_absent_with_ttl("lock", "alice", HOUR)?);
-    assert!(matches!(client.ttl("lock")?, Ttl::Remaining(_)));
-    assert!(!client.put_if_absent("lock", "bob")?);
-    assert!(!client.delete_if_equal("lock", "bob")?);
-
-    assert!(client.delete_if_equal("lock", "alice")?);
-    assert!(client.put_if_absent("lock", "bob")?);
-    Ok(())
-}
-
-#[test]
-fn a_typed_method_is_not_queued_in_a_transaction() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client = Client::connect(&server.address())?;
-
-    client.command(["MULTI"])?;
-    assert!(matches!(client.put_if_absent("lock", "alice"), Err(Error::Usage(_))));
-    client.command(["INCR", "visits"])?;
-
-    assert_eq!(client.command(["EXEC"])?, Response::Array(vec![Response::Integer(1)]));
-    Ok(())
-}
-
-#[test]
-fn a_scan_returns_each_matching_key_once() -> Result<()> {
-    let server = Server::start(&[]);
-    let mut client = Client::connect(&server.address())?;
-
-    // Enough keys for several pages.
-    let mut request = vec!["MSET".to_string()];
-    let mut expected = BTreeSet::new();
-    for number in 0..2_000 {
-        request.extend([
-            format!("user:{number}"),
-            "a".into(),
-            format!("post:{number}"),
-            "b".into(),
-        ]);
-        expected.insert(format!("user:{number}").into_bytes());
-    }
-    client.command(&request)?;
-
-    let keys = client.scan("user:*").collect::<Result<Vec<_>>>()?;
-    assert_eq!(keys.len(), expected.len());
-    assert_eq!(BTreeSet::from_iter(keys), expected);
-
-    // A failed scan must end, or a loop that logs its errors would run forever.
-    drop(server);
-    let results: Vec<_> = client.scan("*").take(2).collect();
-    assert!(matches!(results[..], [Err(Error::Unreachable(_))]), "{results:?}");
-    Ok(())
+    assert_has(error.to_string(), "expected host:port");
 }
 
 #[test]
 fn a_refusal_has_a_code() -> Result<()> {
     let server = Server::start(&["--max-memory", "1mb"]);
     let mut client = Client::connect(&server.address())?;
-    assert_eq!(client.command(["ECHO", "a\x1bb"])?.to_string(), "a\\x1bb");
 
-    assert_eq!(refusal_code(client.command(["NO_SUCH_COMMAND"])), Code::General);
-    assert_eq!(refusal_code(client.command(["EVALSHA", &"0".repeat(40), "0"])), Code::NoScript);
+    assert_refused(client.command(["NO_SUCH_COMMAND"]), Code::General);
+
+    let unknown_sha1 = "0".repeat(40);
+    assert_refused(client.command(["EVALSHA", &unknown_sha1, "0"]), Code::NoScript);
 
     server.fill_memory();
-    assert_eq!(refusal_code(client.put("key", "value")), Code::OutOfMemory);
+    assert_refused(client.put("key", "value"), Code::OutOfMemory);
     Ok(())
 }
 
+/// The program that uses the library has neither `run_server.sh` nor the options of
+/// `kvstore client`, so such advice would mislead its users.
 #[test]
 fn errors_do_not_advise_scripts_or_options() -> Result<()> {
     let server = Server::with_password("secret", &[]);
+
     let no_password = Client::connect(&server.address())?.get("key").unwrap_err();
     let no_server = Client::connect(&format!("127.0.0.1:{}", free_port())).unwrap_err();
 
@@ -215,4 +321,18 @@ fn errors_do_not_advise_scripts_or_options() -> Result<()> {
         assert!(!message.contains(".sh") && !message.contains("--"), "{message}");
     }
     Ok(())
+}
+
+/// Connects to two URLs, in which `HOST` stands for `host`.
+fn connect_to_urls(urls: [&str; 2], host: &str) -> Result<Client> {
+    Client::builder().addresses(urls.map(|url| url.replace("HOST", host))).connect()
+}
+
+/// Asserts that the server has refused a request with this code.
+#[track_caller]
+fn assert_refused<T: Debug>(result: Result<T>, code: Code) {
+    match result {
+        Err(Error::Refused(refusal)) => assert_eq!(refusal.code, code),
+        other => panic!("expected a refusal, got {other:?}"),
+    }
 }

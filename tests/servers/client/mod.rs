@@ -1,9 +1,38 @@
-//! The client: its library, its failover, and the shell around it.
+//! The client: the library for Rust programs, and `kvstore client`, which is built on it.
+//!
+//! The library:
+//!
+//! - The builder and the typed methods do what they say, and errors have a type: `library.rs`.
+//! - A request moves on to the next server, but a write is never executed twice: `failover.rs`.
+//! - A silent server counts as lost, and a slow one does not: `timeouts.rs`.
+//! - The client stays authenticated, and never shows its password: `passwords.rs`.
+//! - Whenever a connection breaks, its settings survive and its transaction has no effect:
+//!   `random_sessions.rs`.
+//!
+//! The command line:
+//!
+//! - The output and the exit codes are those that people and scripts rely on: `shell.rs`.
+//! - Options and environment variables choose the server, the database and more: `options.rs`.
+//! - A piped script reports every failure, and sends no command whose meaning a failure has
+//!   changed: `piped_input.rs`.
+//! - The prompt sends exactly the line that was edited or pasted: `prompt.rs`.
+//! - A client that ends or is stopped leaves the terminal as it found it: `job_control.rs`.
+//! - `run_server.sh` and `run_client.sh` build the binary if necessary, and work from anywhere:
+//!   `run_scripts.rs`.
+//!
+//! `clients.rs`, `mocks.rs` and `prompt_fixture.rs` have the helpers that these files share.
 
+mod clients;
 mod failover;
+mod job_control;
 mod library;
+mod mocks;
 mod options;
+mod passwords;
 mod piped_input;
 mod prompt;
+mod prompt_fixture;
 mod random_sessions;
+mod run_scripts;
 mod shell;
+mod timeouts;

@@ -1,11 +1,13 @@
-//! The options of `kvstore client`, and the ways to name a server. The unit tests of
-//! `src/cli/server_name.rs` have the cases that need a host name or the default port.
+//! The options of `kvstore client`, the ways to name a server, and options that are set in the
+//! environment. The unit tests of `src/cli/server_name.rs` have the cases that need a host name or
+//! the default port.
 
-use crate::common::*;
+use std::process::Command;
 
-fn client(server: &Server, args: &str) -> Command {
-    kvstore(format!("client localhost:{} {args}", server.port))
-}
+use crate::common::{
+    Node, Output, Server, assert_like, free_port, kvstore, run, run_client, run_kvstore,
+    start_and_connect,
+};
 
 #[test]
 fn every_tool_accepts_every_way_to_name_a_server() {
@@ -29,10 +31,13 @@ fn every_tool_accepts_every_way_to_name_a_server() {
         let message = format!("…cannot connect to 127.0.0.1:{closed}…");
         run_kvstore(format!("bench {name}")).expect(1, "", &message);
     }
+
+    // The colons of an IPv6 address do not introduce a port.
     let message = format!("…cannot connect to [::1]:{closed}…");
     run_kvstore(format!("client ::1 {closed} PING")).expect(1, "", &message);
 }
 
+/// `-h` is also the option for the host, as in `redis-cli`.
 #[test]
 fn only_a_bare_h_prints_the_help() {
     for tool in ["client", "export", "bench"] {
@@ -46,7 +51,8 @@ fn only_a_bare_h_prints_the_help() {
 fn arguments_after_the_command_are_not_options() {
     let (server, mut connection) = start_and_connect(&[]);
 
-    run(&mut client(&server, "MSET -h --raw -- -p"), "").expect(0, "OK\n", "");
+    run_with_input(&server, "MSET -h --raw -- -p", "").expect(0, "OK\n", "");
+
     connection.check("MGET -h -- -> ['--raw', '-p']");
 }
 
@@ -54,9 +60,9 @@ fn arguments_after_the_command_are_not_options() {
 fn a_database_applies_to_a_command_and_to_a_script() {
     let (server, mut connection) = start_and_connect(&[]);
 
-    run(&mut client(&server, "--database 3 PUT a 1"), "").expect(0, "OK\n", "");
-    run(&mut client(&server, "-n 3"), "PUT b 2\n").expect(0, "Response: OK\n", "");
-    run(&mut client(&server, "--database 16 PUT c 3"), "").expect(2, "", "…rejected SELECT 16…");
+    run_with_input(&server, "--database 3 PUT a 1", "").expect(0, "OK\n", "");
+    run_with_input(&server, "-n 3", "PUT b 2\n").expect(0, "Response: OK\n", "");
+    run_with_input(&server, "--database 16 PUT c 3", "").expect(2, "", "…rejected SELECT 16…");
 
     connection.check("DBSIZE; SELECT 3; MGET a b -> :0; +OK; ['1', '2']");
 }
@@ -67,34 +73,98 @@ fn a_value_passes_through_stdin_and_stdout_unchanged() {
     let all_bytes: Vec<u8> = (0..=255).collect();
 
     for value in [&all_bytes[..], b"line\n", b""] {
-        run(&mut client(&server, "--stdin PUT k"), value).expect(0, "OK\n", "");
-        assert_eq!(client(&server, "--raw GET k").output().unwrap().stdout, value);
+        run_with_input(&server, "--stdin PUT k", value).expect(0, "OK\n", "");
+
+        // `Output` would replace the bytes that are not UTF-8.
+        let output = command_for(&server, "--raw GET k").output().unwrap();
+        assert_eq!(output.stdout, value);
     }
 
-    run(&mut client(&server, "--raw GET missing"), "").expect(1, "", "NOT_FOUND\n");
-    for misuse in ["-x PUT k other", "-x", "--raw", "--salvage GET k"] {
-        run(&mut client(&server, misuse), "value").expect(2, "", "…");
-    }
+    // The exit code tells a missing key from an empty value.
+    run_with_input(&server, "--raw GET missing", "").expect(1, "", "NOT_FOUND\n");
 }
 
 #[test]
+fn an_option_that_does_not_fit_the_command_is_a_usage_error() {
+    let server = Server::start(&[]);
+
+    for args in ["-x PUT k other", "-x", "--raw", "--salvage GET k"] {
+        run_with_input(&server, args, "value").expect(2, "", "…");
+    }
+}
+
+/// The keys are found with a glob pattern, in which an unescaped prefix would match too much.
+#[test]
 fn a_prefix_is_plain_bytes_and_only_its_keys_are_deleted() {
     let (server, mut connection) = start_and_connect(&[]);
+    let glob_prefix = "a*[1]\\ ";
     for number in 0..250 {
-        connection.set(format!("a*[1]\\ {number}"), "v");
+        connection.set(format!("{glob_prefix}{number}"), "v");
     }
+    // This does not fit into a pattern.
     let long = "x".repeat(2_000);
     for key in ["ab1 0", "a*", &format!("{long}1"), &format!("{long}2")] {
         connection.set(key, "v");
     }
 
-    let delete = |options: &str, prefix: &str| {
-        run(client(&server, options).args(["--delete-prefix", prefix]), "")
-    };
-    delete("--database 1", "a").expect(0, "0\n", "");
-    delete("", "a*[1]\\ ").expect(0, "250\n", "");
-    delete("", &format!("{long}1")).expect(0, "1\n", "");
-    delete("", "").expect(2, "", "…is empty…");
+    delete_prefix(&server, "--database 1", "a").expect(0, "0\n", "");
+    delete_prefix(&server, "", glob_prefix).expect(0, "250\n", "");
+    delete_prefix(&server, "", &format!("{long}1")).expect(0, "1\n", "");
+    delete_prefix(&server, "", "").expect(2, "", "…is empty…");
 
     connection.check("DBSIZE -> :3");
+}
+
+#[test]
+fn options_come_from_the_environment_too_and_empty_is_unset() {
+    let data_dir = tempfile::tempdir().unwrap();
+
+    let server = Node::memory()
+        .env("KVSTORE_MAX_CONNECTIONS", "7")
+        .env("KVSTORE_DATA_DIR", data_dir.path())
+        .env("KVSTORE_FSYNC", "never")
+        .env("KVSTORE_SALVAGE", "0")
+        .env("KVSTORE_BIND", "")
+        .env("RUST_LOG", "")
+        // Kubernetes sets such a value if a service is named `kvstore`. It counts as unset too.
+        .env("KVSTORE_PORT", "tcp://10.0.0.1:80")
+        .start();
+
+    server.wait_for_log("listening on 127.0.0.1");
+    run_client(server.port, "CONFIG GET maxclients").expect(0, "maxclients\n7\n", "");
+    assert_eq!(server.connect().info("fsync_policy"), "never");
+}
+
+#[test]
+fn a_flag_in_the_environment_may_be_a_digit_or_a_word() {
+    for value in ["1", "true", "0", "false"] {
+        let server = Node::memory().env("KVSTORE_INSECURE", value).start();
+        server.connect().check("PING -> +PONG");
+    }
+}
+
+#[test]
+fn the_port_comes_from_the_environment_too() {
+    let port = free_port();
+    // The server prints its port, and then exits because it cannot create this directory.
+    let mut server = kvstore("server --data-dir /dev/null/none");
+
+    let output = run(server.env("KVSTORE_PORT", port.to_string()), "");
+
+    assert_like(output.stdout, format!("…port {port}…"));
+}
+
+/// Returns a command that runs `kvstore client` with `args`, and names `server` as `host:port`.
+fn command_for(server: &Server, args: &str) -> Command {
+    kvstore(format!("client localhost:{} {args}", server.port))
+}
+
+/// Runs the command of [`command_for`] with `input` on its standard input.
+fn run_with_input(server: &Server, args: &str, input: impl AsRef<[u8]>) -> Output {
+    run(&mut command_for(server, args), input)
+}
+
+/// Runs `kvstore client --delete-prefix`, with `options` in front.
+fn delete_prefix(server: &Server, options: &str, prefix: &str) -> Output {
+    run(command_for(server, options).args(["--delete-prefix", prefix]), "")
 }

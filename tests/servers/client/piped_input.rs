@@ -1,21 +1,71 @@
 //! Scripts that are piped into `kvstore client`. Whatever is not done makes the script fail, and no
 //! command is sent whose meaning an earlier failure has changed.
 
-use crate::common::*;
+use std::io::{self, Read, Write};
+use std::process::Stdio;
 
-fn client_of(server: &Server) -> Command {
-    kvstore(format!("client localhost {}", server.port))
+use super::clients::{client_command, pipe};
+use crate::common::{
+    ChildGuard, Output, Server, encode_pipeline, export, run_client, spawn, start_and_connect,
+    temp_file_with, wait_until,
+};
+
+#[test]
+fn a_reply_of_zero_or_nothing_is_a_success() {
+    let server = Server::start(&[]);
+
+    let script = "PUT a 1\nEXISTS b\nSETNX a 2\nDEL b\nGET b\nSET a 2 NX\n";
+    pipe(&server, script).expect(0, "…", "");
+    for command in ["EXISTS b", "SETNX a 2", "DEL b"] {
+        run_client(server.port, command).expect(0, "0\n", "");
+    }
 }
 
-fn pipe(server: &Server, input: impl AsRef<[u8]>) -> Output {
-    run(&mut client_of(server), input)
+#[test]
+fn every_failure_is_reported_on_stderr_with_its_line_number() {
+    let server = Server::start(&[]);
+
+    let script = "# a comment\nGTE a\n\nGET\nPUT a text\nINCR a\nAdd one to the total\n";
+    let reports = "line 2 (GTE) failed: unknown command\n\
+                   line 4 (GET) failed: wrong number of arguments\n\
+                   Error: value is not an integer or out of range\n\
+                   line 6 (INCR) failed\n\
+                   line 7 (ADD) failed: unknown command\n";
+    pipe(&server, script).expect(1, "…", reports);
+
+    // The lines inside requests count too.
+    let script = "*2\r\n$4\r\nECHO\r\n$3\r\na\nb\r\n*1\r\n$4\r\nJUMP\r\nINCR a\n";
+    pipe(&server, script).expect(1, "…", "…line 7 (JUMP) failed\n…line 10 (INCR) failed\n");
 }
 
-/// Returns a backup of what `server` has. Its keys and values must be text.
-fn export(server: &Server) -> String {
-    run_kvstore(format!("export localhost {}", server.port)).success()
+#[test]
+fn a_closed_output_fails_the_script_only_if_commands_remain() {
+    let server = Server::start(&[]);
+
+    for (script, code, message) in [
+        ("PUT a 1\nPUT b 2\n", 1, "…the rest of the input was not executed…"),
+        ("PUT a 1\n\n# the end\n", 0, ""),
+        ("JUMP\n", 1, "line 1 (JUMP) failed: unknown command\n"),
+    ] {
+        let input = temp_file_with(script);
+        let (reader, closed) = io::pipe().unwrap();
+        drop(reader);
+
+        let mut client = client_command(&server, "");
+        client.stdin(input.reopen().unwrap()).stdout(closed).stderr(Stdio::piped());
+        Output::wait_for(client.spawn().unwrap()).expect(code, "", message);
+    }
 }
 
+#[test]
+fn lines_that_end_in_cr_alone_are_refused() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    pipe(&server, "PUT a 1\rPUT b 2\r").expect(1, "", "…end in CR alone…");
+    connection.check("DBSIZE -> :0");
+}
+
+/// Otherwise the money would leave the wallet, and never arrive in the savings.
 #[test]
 fn a_transaction_with_a_refused_line_changes_nothing() {
     let (server, mut connection) = start_and_connect(&[]);
@@ -26,11 +76,14 @@ fn a_transaction_with_a_refused_line_changes_nothing() {
         connection.check("GET wallet; GETDEL after -> nil; 'it'");
     }
 
+    // The failure does not affect the next transaction.
     let retry = "MULTI\nINCRYB a 1\nEXEC\nMULTI\n# the \"same again\nINCR a\nEXEC\n";
     pipe(&server, retry).expect(1, "…", "…");
     connection.expect_value("a", "1");
 }
 
+/// Without its `MULTI`, the commands would be executed one by one. Without its `WATCH`, the
+/// transaction would commit without checking for conflicts.
 #[test]
 fn a_transaction_whose_beginning_fails_changes_nothing() {
     let (server, mut connection) = start_and_connect(&[]);
@@ -56,6 +109,7 @@ fn a_transaction_that_is_not_executed_in_full_fails_the_script() {
     }
 }
 
+/// The `FLUSHDB` is meant for another database, and would delete the keys of database 0.
 #[test]
 fn commands_after_a_failed_select_wait_for_one_that_succeeds() {
     let (server, mut connection) = start_and_connect(&[]);
@@ -67,7 +121,8 @@ fn commands_after_a_failed_select_wait_for_one_that_succeeds() {
         connection.check("GET order; GETDEL after -> 'paid'; 'it'");
     }
 
-    let backup = export(&server);
+    // A backup and RESP requests are held back too.
+    let backup = take_backup(&server);
     connection.set("order", "shipped");
     pipe(&server, format!("SELECT 16\n{backup}")).expect(1, "", "…SELECT before it failed\n");
     pipe(&server, encode_pipeline("SELECT 16; SET order lost")).expect(1, "", "…'order'…");
@@ -78,7 +133,7 @@ fn commands_after_a_failed_select_wait_for_one_that_succeeds() {
 #[test]
 fn an_unusual_space_does_not_hide_a_select() {
     let (server, mut connection) = start_and_connect(&[]);
-    let backup = export(&server);
+    let backup = take_backup(&server);
     connection.set("order", "paid");
 
     for select in ["SELECT\u{a0}3", "\u{a0}\u{a0}SELECT 3", "\u{200b}SELECT\u{3000}3"] {
@@ -91,38 +146,10 @@ fn an_unusual_space_does_not_hide_a_select() {
 }
 
 #[test]
-fn every_failure_is_reported_on_stderr_with_its_line_number() {
-    let server = Server::start(&[]);
-
-    let script = "# a comment\nGTE a\n\nGET\nPUT a text\nINCR a\nAdd one to the total\n";
-    let reports = "line 2 (GTE) failed: unknown command\n\
-                   line 4 (GET) failed: wrong number of arguments\n\
-                   Error: value is not an integer or out of range\n\
-                   line 6 (INCR) failed\n\
-                   line 7 (ADD) failed: unknown command\n";
-    pipe(&server, script).expect(1, "…", reports);
-
-    // The lines inside requests count too.
-    let script = "*2\r\n$4\r\nECHO\r\n$3\r\na\nb\r\n*1\r\n$4\r\nJUMP\r\nINCR a\n";
-    pipe(&server, script).expect(1, "…", "…line 7 (JUMP) failed\n…line 10 (INCR) failed\n");
-}
-
-#[test]
-fn a_reply_of_zero_or_nothing_is_a_success() {
-    let server = Server::start(&[]);
-
-    let script = "PUT a 1\nEXISTS b\nSETNX a 2\nDEL b\nGET b\nSET a 2 NX\n";
-    pipe(&server, script).expect(0, "…", "");
-    for command in ["EXISTS b", "SETNX a 2", "DEL b"] {
-        run_client(server.port, command).expect(0, "0\n", "");
-    }
-}
-
-#[test]
 fn commands_around_a_backup_are_executed_in_order() {
     let (server, mut connection) = start_and_connect(&[]);
     connection.set("price", "old");
-    let backup = export(&server);
+    let backup = take_backup(&server);
     connection.set("stray", "1");
 
     pipe(&server, format!("FLUSHALL\n{backup}APPEND price er\n")).expect(0, "…", "…");
@@ -131,29 +158,37 @@ fn commands_around_a_backup_are_executed_in_order() {
     pipe(&server, format!("SELECT 3\n{backup}")).expect(0, "…", "…");
     connection.check("GET price; SELECT 3; GET price -> 'older'; +OK; 'old'");
 
+    // None of these lines may be ignored as log output, or let the script succeed.
     for unusable in ["FLUSHAL", "MULTI", "QUIT", "Lpush list a b", "SELECT_DB 3"] {
         pipe(&server, format!("{unusable}\n{backup}")).expect(1, "…", "…");
     }
 }
 
 #[test]
-fn no_line_of_a_transaction_is_skipped_as_log_output() {
+fn the_databases_of_a_backup_do_not_leak_into_the_script() {
     let (server, mut connection) = start_and_connect(&[]);
-    let backup = export(&server);
+    connection.check("SELECT 3; SET k three -> +OK; +OK");
+    let backup = take_backup(&server);
+    connection.check("FLUSHALL -> +OK");
 
-    let script = format!("{backup}MULTI\nDECRBY wallet 30\nAdd 30 to savings\nEXEC\n");
-    pipe(&server, script).expect(1, "…", "…the transaction was discarded…");
-    connection.check("GET wallet -> nil");
+    // The backup cannot be restored to the database that the script has selected.
+    let output = pipe(&server, format!("SELECT 5\n{backup}"));
+    output.expect(1, "…", "…has them in database 3, but database 5 is selected…");
+    connection.check("DBSIZE -> :0");
+
+    // After the backup, the script continues in its own database.
+    pipe(&server, format!("{backup}PUT k zero\n")).expect(0, "…", "…");
+    connection.check("GET k; SELECT 0; GET k -> 'three'; +OK; 'zero'");
 }
 
+/// In `cargo run -- export 2>&1 | kvstore client`, the messages of Cargo come first. They are
+/// forgiven only if a backup follows.
 #[test]
 fn log_output_may_arrive_long_before_its_backup() {
     let server = Server::start(&[]);
 
-    for (rest, code) in [(export(&server), 0), (String::new(), 1)] {
-        let mut client = client_of(&server);
-        client.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut client = client.spawn().unwrap();
+    for (rest, code) in [(take_backup(&server), 0), (String::new(), 1)] {
+        let mut client = spawn(&mut client_command(&server, ""));
         let mut input = client.stdin.take().unwrap();
 
         // The first byte of output shows that the client has judged the line on its own.
@@ -166,19 +201,16 @@ fn log_output_may_arrive_long_before_its_backup() {
     }
 }
 
+/// Sentences around a backup are skipped, because `export > backup 2>&1` saves messages too.
+/// Skipping one inside a transaction would commit only a part of what its author meant.
 #[test]
-fn the_databases_of_a_backup_do_not_leak_into_the_script() {
+fn no_line_of_a_transaction_is_skipped_as_log_output() {
     let (server, mut connection) = start_and_connect(&[]);
-    connection.check("SELECT 3; SET k three -> +OK; +OK");
-    let backup = export(&server);
-    connection.check("FLUSHALL -> +OK");
+    let backup = take_backup(&server);
 
-    let output = pipe(&server, format!("SELECT 5\n{backup}"));
-    output.expect(1, "…", "…has them in database 3, but database 5 is selected…");
-    connection.check("DBSIZE -> :0");
-
-    pipe(&server, format!("{backup}PUT k zero\n")).expect(0, "…", "…");
-    connection.check("GET k; SELECT 0; GET k -> 'three'; +OK; 'zero'");
+    let script = format!("{backup}MULTI\nDECRBY wallet 30\nAdd 30 to savings\nEXEC\n");
+    pipe(&server, script).expect(1, "…", "…the transaction was discarded…");
+    connection.check("GET wallet -> nil");
 }
 
 #[test]
@@ -190,26 +222,31 @@ fn any_resp_requests_are_executed_in_order() {
     output.expect(0, "Response: 2\nResponse: NOT_STORED\n…Value: 2\n", "keys written: 1 …");
     connection.expect_value("a", "b");
 
+    // A request that fails does not stop the next one.
     pipe(&server, encode_pipeline("JUMP; SET c d")).expect(1, "", "…unknown command…");
     connection.expect_value("c", "d");
 }
 
+/// A restore skips the values that have expired. Skipping this `SET` would leave the token valid.
 #[test]
 fn an_expired_set_outside_a_backup_replaces_the_earlier_value() {
     let (server, mut connection) = start_and_connect(&[]);
 
+    // The expiry is in 2023.
     let requests = "SET token valid; SET token revoked PXAT 1700000000000";
     pipe(&server, encode_pipeline(requests)).expect(0, "", "keys written: 2 …");
     connection.check("GET token -> nil");
 }
 
+/// The client sends `SET`s in batches. If it waited for a full batch, the writes of a slow producer
+/// could be delayed without limit.
 #[test]
 fn a_set_is_sent_when_the_input_pauses() {
     let (server, mut connection) = start_and_connect(&[]);
 
     // The pause may come between two requests, or in the middle of the second.
     for start_of_next in ["", "*3\r\n$3\r\nSET\r\n", "*0\r\n"] {
-        let mut client = ChildGuard(spawn(&mut client_of(&server)));
+        let mut client = ChildGuard(spawn(&mut client_command(&server, "")));
         let input = [encode_pipeline("SET reading 21"), start_of_next.into()].concat();
         client.0.stdin.as_mut().unwrap().write_all(&input).unwrap();
 
@@ -228,29 +265,7 @@ fn text_before_resp_requests_is_never_executed() {
     connection.check("MGET order a -> ['paid', nil]");
 }
 
-#[test]
-fn a_closed_output_fails_the_script_only_if_commands_remain() {
-    let server = Server::start(&[]);
-
-    for (script, code, message) in [
-        ("PUT a 1\nPUT b 2\n", 1, "…the rest of the input was not executed…"),
-        ("PUT a 1\n\n# the end\n", 0, ""),
-        ("JUMP\n", 1, "line 1 (JUMP) failed: unknown command\n"),
-    ] {
-        let input = temp_file_with(script);
-        let (reader, closed) = std::io::pipe().unwrap();
-        drop(reader);
-
-        let mut client = client_of(&server);
-        client.stdin(input.reopen().unwrap()).stdout(closed).stderr(Stdio::piped());
-        Output::wait_for(client.spawn().unwrap()).expect(code, "", message);
-    }
-}
-
-#[test]
-fn lines_that_end_in_cr_alone_are_refused() {
-    let (server, mut connection) = start_and_connect(&[]);
-
-    pipe(&server, "PUT a 1\rPUT b 2\r").expect(1, "", "…end in CR alone…");
-    connection.check("DBSIZE -> :0");
+/// Returns a backup of what `server` has. Its keys and values must be text.
+fn take_backup(server: &Server) -> String {
+    export(server, "").success()
 }

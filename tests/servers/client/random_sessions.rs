@@ -4,8 +4,15 @@
 //! what the client believes. It also checks what a lost connection must never do: change a setting,
 //! repeat a write, or let any part of a transaction take effect. `SEED` selects other sessions.
 
-use crate::common::*;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use kvstore::client::{Client, Response};
 use kvstore::error::Result;
+use kvstore::random::Random;
+
+use crate::common::{RawConnection, Redis, Server, have_redis, listen, pick, require, seed_or};
 
 const SESSION_COUNT: u64 = 8;
 const STEPS_PER_SESSION: usize = 100;
@@ -46,6 +53,8 @@ const REQUESTS: [&str; 27] = [
     "JUMP",
     "INCR writes",
     "INCR writes",
+    // A script that writes, and then returns an error that looks like a refusal. Requests are split
+    // at spaces, so the space in its message is written as `\32`.
     "EVAL redis.call('INCR',KEYS[1])return{err=ARGV[1]..'\\32soon'} 1 writes LOADING",
 ];
 
@@ -63,6 +72,7 @@ fn the_client_agrees_with_redis_about_its_session() {
     run_sessions(redis.port);
 }
 
+/// Runs all sessions against the server at `port`, which must require [`PASSWORD`].
 fn run_sessions(port: u16) {
     let mut observer = RawConnection::connect(port);
     observer.check(&format!("AUTH {PASSWORD} -> +OK"));
@@ -194,6 +204,7 @@ impl<'a> TestSession<'a> {
         }
     }
 
+    /// Sends one random request, perhaps with a fault, and checks its consequences.
     fn run_step(&mut self) {
         let request = pick(&mut self.random, &REQUESTS);
         let mut fault = None;
@@ -221,10 +232,10 @@ impl<'a> TestSession<'a> {
         }
 
         self.follow_transaction(request, &result);
-        let has_succeeded = !matches!(result, Err(_) | Ok(Response::Error(..)));
-        self.compare_states(has_succeeded);
+        self.compare_states(&result);
     }
 
+    /// Notes that the open transaction, if there is one, has lost its connection.
     fn lose_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.is_lost = true;
@@ -237,8 +248,10 @@ impl<'a> TestSession<'a> {
         for database in DATABASES {
             let replies = self.observer.pipeline(&format!("SELECT {database}; GETDEL writes"));
             let count: u32 = replies[1].trim_matches('\'').parse().unwrap_or(0);
-            let is_selected = database == self.settings.database;
-            assert!(count == 0 || is_selected || request == "EXEC", "{}", self.history);
+
+            // A transaction may contain a `SELECT`, so `EXEC` can write to any database.
+            let may_write = database == self.settings.database || request == "EXEC";
+            assert!(count == 0 || may_write, "a write to database {database}: {}", self.history);
             writes += count;
         }
 
@@ -272,7 +285,7 @@ impl<'a> TestSession<'a> {
     }
 
     /// Compares the client's state, which its `Debug` form shows, with the server's.
-    fn compare_states(&mut self, has_step_succeeded: bool) {
+    fn compare_states(&mut self, step_result: &Result<Response>) {
         let believed = format!("{:?}", self.client);
         let reply = self.client.command(["GET", "database"]);
 
@@ -285,7 +298,10 @@ impl<'a> TestSession<'a> {
         if let Response::Bulk(database) = reply {
             let database = String::from_utf8(database).unwrap().parse().unwrap();
             let settings = ServerSettings { database, protocol: self.ask_for_protocol() };
-            assert!(has_step_succeeded || settings == self.settings, "{}", self.history);
+            let has_step_failed = matches!(step_result, Err(_) | Ok(Response::Error(..)));
+            if has_step_failed {
+                assert_eq!(settings, self.settings, "a setting changed after {}", self.history);
+            }
             self.settings = settings;
         }
 
@@ -295,6 +311,7 @@ impl<'a> TestSession<'a> {
         assert!(believed.contains(&actual), "{believed} but {actual} after {}", self.history);
     }
 
+    /// Returns the protocol version that the server reports for the client's connection.
     fn ask_for_protocol(&mut self) -> i64 {
         if let Ok(Response::Array(fields)) = self.client.command(["HELLO"]) {
             for pair in fields.chunks(2) {

@@ -1,0 +1,92 @@
+//! The client's password. It keeps the client authenticated, and appears in no error, log or debug
+//! output.
+
+use kvstore::client::SILENCE_TIMEOUT;
+use kvstore::config::Configuration;
+use kvstore::error::Result;
+
+use super::clients::{connect_to_addresses, connect_to_servers};
+use super::mocks::start_mock_that_replies_and_closes;
+use crate::common::{Server, assert_has, kvstore, run, temp_file_with};
+
+const PASSWORD: &str = "secret";
+
+#[test]
+fn a_password_comes_from_a_file_or_the_environment() {
+    let file = temp_file_with("secret word\n");
+    let file_option = ["--password-file", file.path().to_str().unwrap()];
+    let server = Server::start(&file_option);
+    let args = ["localhost", &server.port.to_string(), "DBSIZE"];
+
+    let hint = "Authentication required. Pass --password-file FILE or set KVSTORE_PASSWORD.";
+    run(kvstore("client").args(args), "").expect(1, "", &format!("Error: {hint}\n"));
+
+    run(kvstore("client").args(file_option).args(args), "").expect(0, "0\n", "");
+
+    let mut client = kvstore("client");
+    client.args(args);
+    run(client.env("KVSTORE_PASSWORD", "secret word"), "").expect(0, "0\n", "");
+    run(client.env("KVSTORE_PASSWORD", "wrong"), "").expect(2, "", "…rejected the password…");
+}
+
+/// `RESET` logs a connection out, so the client has to authenticate again.
+#[test]
+fn the_client_stays_authenticated_after_reset() -> Result<()> {
+    let server = Server::with_password(PASSWORD, &[]);
+    let mut client = connect_to_servers(&[&server], Some(PASSWORD))?;
+
+    client.request(&[b"RESET"])?;
+
+    client.put("k", "v")
+}
+
+#[test]
+fn the_debug_output_of_a_configuration_omits_the_password() {
+    let mut configuration = Configuration::default();
+    configuration.passwords.first = Some(PASSWORD.into());
+
+    assert_omits_password(&format!("{configuration:?}"));
+}
+
+/// The client remembers the password of an `AUTH` or a `HELLO`, to use it for the next connection.
+#[test]
+fn neither_debug_output_nor_an_error_shows_the_password() -> Result<()> {
+    let other_server = Server::with_password("other", &[]);
+
+    for request in [vec!["auth", PASSWORD], vec!["HELLO", "3", "AUTH", "default", PASSWORD]] {
+        let mut server = Server::with_password(PASSWORD, &[]);
+        let mut client = connect_to_servers(&[&server, &other_server], None)?;
+        client.command(request)?;
+        assert_omits_password(&format!("{client:?}"));
+
+        server.kill();
+        let error = client.get("k").unwrap_err().to_string();
+        assert_has(&error, "rejected the password");
+        assert_omits_password(&error);
+    }
+    Ok(())
+}
+
+/// Redis repeats the arguments of a command that it does not know.
+#[test]
+fn a_password_that_another_server_quotes_is_not_shown() {
+    let reply = format!("-ERR unknown command 'AUTH', with args beginning with: '{PASSWORD}' ");
+    let quoting = start_mock_that_replies_and_closes(&reply);
+
+    let error = connect_to_addresses(&[&quoting], Some(PASSWORD), SILENCE_TIMEOUT).unwrap_err();
+    assert_has(error.to_string(), "rejected the password");
+    assert_omits_password(&error.to_string());
+
+    // A node also sends its password when it dials a peer.
+    let node = Server::with_password(PASSWORD, &["--peer", &quoting]);
+    node.wait_for_log("did not take the password");
+    assert_omits_password(&node.log());
+}
+
+/// Asserts that `text` contains [`PASSWORD`] neither as text, nor as the list of numbers that
+/// `Debug` prints for bytes.
+#[track_caller]
+fn assert_omits_password(text: &str) {
+    let as_numbers = format!("{:?}", PASSWORD.as_bytes());
+    assert!(!text.contains(PASSWORD) && !text.contains(&as_numbers), "{text}");
+}
