@@ -185,6 +185,29 @@ fn a_reconnect_restores_the_database_and_the_protocol_version() -> Result<()> {
     Ok(())
 }
 
+/// If a new connection's `AUTH` fails, its `SELECT` is not sent. A write on that connection would
+/// go to database 0.
+#[test]
+fn a_connection_whose_set_up_has_failed_is_never_used() -> Result<()> {
+    let mut first = Server::with_password("secret", &[]);
+    // This server has no password, so it rejects `AUTH`, but would execute any other command.
+    let (second, mut connection) = start_and_connect(&[]);
+    let mut client = Client::builder()
+        .addresses([first.address(), second.address()])
+        .password("secret")
+        .database(3)
+        .connect()?;
+
+    first.kill();
+    let read_result = client.get("k");
+    let write_result = client.put("k", "v");
+
+    connection.check("DBSIZE -> :0");
+    assert!(matches!(read_result, Err(Error::Usage(_))), "{read_result:?}");
+    assert!(matches!(write_result, Err(Error::Usage(_))), "{write_result:?}");
+    Ok(())
+}
+
 #[test]
 fn a_script_fails_over_if_the_server_itself_refuses_it() -> Result<()> {
     let (server, mut connection) = start_and_connect(&[]);
