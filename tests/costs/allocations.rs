@@ -9,10 +9,20 @@ fn a_put_allocates_once_and_only_if_the_length_changes() {
     let node = Node::new(Configuration::default());
     node.serving.open();
     let mut state = ConnectionState::default();
-    let mut put = |value: &[u8]| {
-        let put = || drop(node.execute(&Operation::put(b"key", value), &mut state).unwrap());
-        allocation_counter::measure(put).count_total
-    };
-    put(b"value1");
-    assert_eq!((put(b"value2"), put(b"a longer value")), (0, 1));
+    // Inserting the key may also grow the store's tables, so this count is not checked.
+    count_allocations_of_put(&node, &mut state, b"value1");
+
+    let with_same_length = count_allocations_of_put(&node, &mut state, b"value2");
+    let with_other_length = count_allocations_of_put(&node, &mut state, b"a longer value");
+
+    assert_eq!(with_same_length, 0);
+    assert_eq!(with_other_length, 1);
+}
+
+/// Stores `value`, always under the same key, and returns how often this thread has allocated.
+fn count_allocations_of_put(node: &Node, state: &mut ConnectionState, value: &[u8]) -> u64 {
+    let allocations = allocation_counter::measure(|| {
+        node.execute(&Operation::put(b"key", value), state).unwrap();
+    });
+    allocations.count_total
 }

@@ -1,70 +1,126 @@
-//! Many connections at once: idle ones use few resources and do not delay other clients.
+//! Many connections at once. Idle ones use little memory and do not delay other clients, and new
+//! ones can wait until the server accepts them.
 
-use crate::common::*;
+use std::fs;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
-/// Requests answered per second, one at a time, by a few connections in turn.
-fn throughput(server: &Server) -> f64 {
-    let mut conns: Vec<RawConnection> = (0..4).map(|_| server.connect()).collect();
-    let request = resp(&[b"GET", b"k"]).repeat(16);
-    let reply = b"$1\r\nv\r\n".repeat(16);
-    let start = Instant::now();
-    let rounds = 500;
-    for _ in 0..rounds {
-        conns.iter_mut().for_each(|conn| conn.send(&request));
-        conns.iter_mut().for_each(|conn| conn.expect(&reply));
-    }
-    f64::from(rounds * 16 * 4) / start.elapsed().as_secs_f64()
-}
-
-fn idle_connections_are_held_while_others_are_served(count: usize) {
-    let wanted = count as u64 + 200;
-    if rlimit::increase_nofile_limit(wanted).unwrap_or(0) < wanted {
-        return skip(&format!("this machine does not allow {wanted} open files"));
-    }
-    let (empty, crowded) =
-        (Server::start(&[]), Server::start(&["--max-connections", &(count + 10).to_string()]));
-    [&empty, &crowded].iter().for_each(|server| server.connect().set("k", "v"));
-    let resident = |server: &Server| resident_bytes(server.pid());
-    let before = resident(&crowded);
-    let mut idle: Vec<RawConnection> = (0..count).map(|_| crowded.connect()).collect();
-    idle.iter_mut().for_each(|conn| conn.assert_reply("PING\n", "PONG\n"));
-    let each = (resident(&crowded) - before) / count as u64;
-    // Without optimization, a thread needs more of its stack.
-    let most = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
-    assert!(each < most, "{each} bytes of memory for each idle connection");
-    // In alternation, so that a busy machine slows both.
-    let compare = || median((0..7).map(|_| throughput(&crowded) / throughput(&empty)).collect());
-    let what = format!("speed of others beside {count} idle connections of {each} bytes");
-    measure_with_retries(&what, compare, |ratio| *ratio > 0.7);
-    // All of them are still there.
-    idle.iter_mut().for_each(|conn| conn.assert_reply("GET k\n", "v\n"));
-}
+use crate::common::{
+    RawConnection, Server, encode_pipeline, measure_with_retries, median, resident_bytes, signal,
+    skip, test_cases,
+};
 
 test_cases! {
-    a_thousand_idle_connections_are_held_while_others_are_served =>
-        idle_connections_are_held_while_others_are_served(1_000);
+    a_thousand_idle_connections_are_held_while_others_are_served => check_idle_connections(1_000);
     #[ignore = "full size: 10,000 connections"]
     ten_thousand_idle_connections_are_held_while_others_are_served =>
-        idle_connections_are_held_while_others_are_served(10_000);
+        check_idle_connections(10_000);
 }
 
 /// The standard library's backlog holds only 128 connections. Any further client would have to
 /// retry after a second.
 #[test]
 fn a_burst_of_connections_waits_in_the_listen_backlog() {
-    let longest = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
-    if longest.trim().parse().unwrap_or(0) < 400 {
-        return skip("net.core.somaxconn is below 400, or unknown");
+    const BURST_SIZE: usize = 400;
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+    let kernel_limit = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
+    if kernel_limit.trim().parse().unwrap_or(0) < BURST_SIZE {
+        return skip(&format!("net.core.somaxconn is below {BURST_SIZE}, or unknown"));
     }
     let server = Server::start(&[]);
-    let address = server.address().parse().expect("an address");
+    let address = server.address().parse().expect("the address is valid");
+
+    // A stopped server accepts nothing, so all the connections have to fit into the backlog.
     signal(server.pid(), "STOP");
-    let timeout = Duration::from_secs(5);
-    let connected: Vec<_> =
-        (0..400).map(|_| TcpStream::connect_timeout(&address, timeout)).collect();
-    signal(server.pid(), "CONT");
-    for stream in connected {
-        RawConnection { stream: stream.expect("the queue has room") }
-            .assert_reply("PING\n", "PONG\n");
+    let mut streams = Vec::new();
+    for _ in 0..BURST_SIZE {
+        let result = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
+        streams.push(result.expect("the backlog has room"));
     }
+    signal(server.pid(), "CONT");
+
+    for stream in streams {
+        RawConnection { stream }.assert_reply("PING\n", "PONG\n");
+    }
+}
+
+/// Checks that a server keeps `count` idle connections open, that each needs little memory, and
+/// that other clients are nearly as fast as without them. Each connection has its own thread, so a
+/// large buffer or a busy wait would be multiplied by `count`.
+fn check_idle_connections(count: usize) {
+    // Without optimization, a thread uses more of its stack.
+    const BYTES_PER_CONNECTION_MAX: u64 = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
+    // No slowdown is expected. The margin is for noise in the measurement.
+    const RELATIVE_THROUGHPUT_MIN: f64 = 0.7;
+    // For the files and sockets of this process, and for the clients whose speed is measured.
+    const SPARE_DESCRIPTORS: u64 = 200;
+    const SPARE_CONNECTIONS: usize = 10;
+
+    let descriptors = count as u64 + SPARE_DESCRIPTORS;
+    if rlimit::increase_nofile_limit(descriptors).unwrap_or(0) < descriptors {
+        return skip(&format!("this machine does not allow {descriptors} open files"));
+    }
+    let empty = Server::start(&[]);
+    let crowded = Server::start(&["--max-connections", &(count + SPARE_CONNECTIONS).to_string()]);
+    empty.connect().set("k", "v");
+    crowded.connect().set("k", "v");
+
+    // The reply to `PING` shows that the server has set up the connection.
+    let bytes_before = resident_bytes(crowded.pid());
+    let mut idle: Vec<RawConnection> = (0..count).map(|_| crowded.connect()).collect();
+    for connection in &mut idle {
+        connection.assert_reply("PING\n", "PONG\n");
+    }
+    let bytes_each = (resident_bytes(crowded.pid()) - bytes_before) / count as u64;
+    assert!(bytes_each < BYTES_PER_CONNECTION_MAX, "each idle connection uses {bytes_each} bytes");
+
+    measure_with_retries(
+        &format!("speed of others beside {count} idle connections of {bytes_each} bytes"),
+        || measure_relative_throughput(&crowded, &empty),
+        |ratio| *ratio > RELATIVE_THROUGHPUT_MIN,
+    );
+
+    // The server has closed none of the idle connections.
+    for connection in &mut idle {
+        connection.assert_reply("GET k\n", "v\n");
+    }
+}
+
+/// Returns the throughput of `server` as a multiple of that of `baseline`. The two are measured in
+/// alternation, so that a busy machine slows both.
+fn measure_relative_throughput(server: &Server, baseline: &Server) -> f64 {
+    const SAMPLE_COUNT: usize = 7;
+
+    let mut ratios = Vec::new();
+    for _ in 0..SAMPLE_COUNT {
+        ratios.push(measure_throughput(server) / measure_throughput(baseline));
+    }
+    median(ratios)
+}
+
+/// Returns how many pipelined `GET`s per second a server answers. Its key `k` must have the value
+/// `v`.
+fn measure_throughput(server: &Server) -> f64 {
+    const CONNECTION_COUNT: usize = 4;
+    const PIPELINE_LEN: usize = 16;
+    const ROUNDS: usize = 500;
+
+    let mut connections: Vec<RawConnection> =
+        (0..CONNECTION_COUNT).map(|_| server.connect()).collect();
+    let requests = encode_pipeline("GET k").repeat(PIPELINE_LEN);
+    let replies = b"$1\r\nv\r\n".repeat(PIPELINE_LEN);
+
+    let started_at = Instant::now();
+    for _ in 0..ROUNDS {
+        for connection in &mut connections {
+            connection.send(&requests);
+        }
+        for connection in &mut connections {
+            connection.expect(&replies);
+        }
+    }
+
+    let request_count = ROUNDS * CONNECTION_COUNT * PIPELINE_LEN;
+    request_count as f64 / started_at.elapsed().as_secs_f64()
 }

@@ -1,5 +1,12 @@
-//! The resources that requests and connections use. These tests are a separate binary, so that
-//! other tests do not disturb their measurements.
+//! The resources that requests and connections use.
+//!
+//! - Overwriting a value allocates at most once: `allocations.rs`.
+//! - A pipeline is answered with one `write`, and an idle connection causes no reads:
+//!   `system_calls.rs`.
+//! - Idle connections need little memory and do not slow other clients down, and a burst of new
+//!   connections is not turned away: `connections.rs`.
+//!
+//! These tests are a separate binary, so that other tests do not disturb their measurements.
 
 mod allocations;
 #[path = "../common/mod.rs"]

@@ -1,61 +1,84 @@
 //! The server's system calls: one `write` for all the requests of one `read`, and none while idle.
+//!
+//! For a socket, these calls are named `sendto` and `recvfrom`.
 
-use crate::common::*;
+use std::time::Duration;
+use std::{fs, thread};
 
-/// A server whose socket reads and writes are traced into a file, one line each.
-struct Traced {
-    server: Server,
-    file: tempfile::NamedTempFile,
-}
+use tempfile::NamedTempFile;
 
-impl Traced {
-    fn start() -> Traced {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        let mut strace = command_from("strace -f -qq -e trace=recvfrom,sendto,read,write -o");
-        strace.arg(file.path()).arg(binary()).args(["server", "0"]);
-        let server = Server::spawn(strace).expect("it starts");
-        Traced { server, file }
-    }
+use crate::common::{Server, binary, command_from, encode_pipeline, have, require, wait_until};
 
-    /// How often the server made this call.
-    fn count(&self, call: &str) -> usize {
-        let trace = fs::read_to_string(self.file.path()).expect("a trace");
-        let is_call = |it: &&str| it.contains(&format!(" {call}(")) && !it.contains("resumed");
-        trace.lines().filter(is_call).count()
-    }
-}
-
-impl Drop for Traced {
-    fn drop(&mut self) {
-        // Killing strace would let the server go on; asked to stop, it takes strace with it.
-        self.server.connect().send("SHUTDOWN\n");
-        self.server.exit_code();
-    }
-}
-
+/// With a system call for each reply, pipelining would save the server little work.
 #[test]
 fn all_requests_of_a_read_are_answered_with_one_write() {
     require!(have("strace", "strace"));
-    let traced = Traced::start();
-    let mut conn = traced.server.connect();
-    let mut pipeline =
-        || conn.assert_reply(encode_pipeline("GET key").repeat(100), b"$-1\r\n".repeat(100));
-    // The read buffer grows to what comes; after that 100 requests fit into one read.
-    (0..4).for_each(|_| pipeline());
-    let before = traced.count("sendto");
-    pipeline();
-    wait_until("the trace is written", || traced.count("sendto") > before);
-    assert_eq!(traced.count("sendto"), before + 1);
+    const PIPELINE_LEN: usize = 100;
+    const WARM_UP_ROUNDS: usize = 4;
+    let traced = TracedServer::start();
+    let mut connection = traced.server.connect();
+    let requests = encode_pipeline("GET key").repeat(PIPELINE_LEN);
+    let replies = b"$-1\r\n".repeat(PIPELINE_LEN);
+
+    // The read buffer starts small, and grows until a whole pipeline fits into one read.
+    for _ in 0..WARM_UP_ROUNDS {
+        connection.assert_reply(&requests, &replies);
+    }
+
+    let writes_before = traced.count_calls("sendto");
+    connection.assert_reply(&requests, &replies);
+
+    wait_until("the trace shows a write", || traced.count_calls("sendto") > writes_before);
+    assert_eq!(traced.count_calls("sendto"), writes_before + 1);
 }
 
+/// If threads kept polling their sockets, idle connections would take CPU time from busy ones.
 #[test]
 fn an_idle_connection_costs_no_system_calls() {
     require!(have("strace", "strace"));
-    let traced = Traced::start();
-    let mut conn = traced.server.connect();
-    conn.assert_reply("PING\n", "PONG\n");
-    thread::sleep(Duration::from_millis(500)); // What is measured is that nothing happens.
-    let reads = traced.count("recvfrom");
-    // A thread reads the request. Then it polls at most 16 times, and blocks in one more read.
-    assert!(reads <= 18, "{reads} reads for one request");
+    const IDLE_TIME: Duration = Duration::from_millis(500);
+    // One read gets the request. The thread then polls at most 16 times, and blocks in a last read.
+    const READS_MAX: usize = 1 + 16 + 1;
+    let traced = TracedServer::start();
+    let mut connection = traced.server.connect();
+
+    connection.assert_reply("PING\n", "PONG\n");
+    thread::sleep(IDLE_TIME);
+
+    let reads = traced.count_calls("recvfrom");
+    assert!(reads <= READS_MAX, "{reads} reads for one request");
+}
+
+/// A server that runs under `strace`, which writes a line to a file for each read and write.
+struct TracedServer {
+    server: Server,
+    trace_file: NamedTempFile,
+}
+
+impl TracedServer {
+    fn start() -> TracedServer {
+        let trace_file = NamedTempFile::new().expect("create a temporary file");
+        let mut strace = command_from("strace -f -qq -e trace=recvfrom,sendto,read,write -o");
+        strace.arg(trace_file.path()).arg(binary()).args(["server", "0"]);
+
+        let server = Server::spawn(strace).expect("the server starts");
+        TracedServer { server, trace_file }
+    }
+
+    /// Returns how often the server has made the system call `name`.
+    fn count_calls(&self, name: &str) -> usize {
+        let trace = fs::read_to_string(self.trace_file.path()).expect("read the trace");
+        let call = format!(" {name}(");
+
+        // A call that overlaps with one of another thread gets a second line, marked `resumed`.
+        trace.lines().filter(|line| line.contains(&call) && !line.contains("resumed")).count()
+    }
+}
+
+impl Drop for TracedServer {
+    fn drop(&mut self) {
+        // Killing `strace` would leave the server running. If the server exits, so does `strace`.
+        self.server.connect().send("SHUTDOWN\n");
+        self.server.exit_code();
+    }
 }
