@@ -1,71 +1,54 @@
 //! Checks that `kvstore bench` agrees with `redis-benchmark`, and measures the cost of large
-//! requests.
+//! requests. The servers are release builds.
 //!
-//! Unrelated load can spoil a measurement, so a comparison gets up to three attempts.
+//! The tests whose names begin with `measure_` set no limit. They print their results, which
+//! `--nocapture` shows.
 
 mod common;
 
-use common::*;
+use std::thread;
+use std::time::{Duration, Instant};
 
-const KEYS: u32 = 100_000;
-const ROUNDS: usize = 3;
+use kvstore::client::encode_request;
 
-/// Requests per second, by `redis-benchmark`.
-fn redis_benchmark(port: u16, command: &str, pipeline: u32, requests: u32) -> f64 {
-    let load = format!("-t {command} -c 50 -P {pipeline} -n {requests} -d 64 -r {KEYS} --csv");
-    let table = run(&mut command_from(format!("redis-benchmark -p {port} {load}")), "").success();
-    figure(&table.replace(['"', ','], " "), command)
-}
+use crate::common::{
+    RaftCluster, Server, command_from, export, have, lock_measurements, measure_with_retries,
+    median, require, run, run_kvstore, under_load,
+};
 
-/// Requests per second, by `kvstore bench`.
-fn bench(port: u16, command: &str, pipeline: u32) -> f64 {
-    let reads = if command == "GET" { 100 } else { 0 };
-    let load = format!("--pipeline {pipeline} --keys {KEYS} --reads {reads} --seconds 2");
-    figure(&run_kvstore(format!("bench 127.0.0.1 {port} {load}")).success(), command)
-}
+/// The number of different keys that both benchmarks use.
+const BENCHMARK_KEY_COUNT: u32 = 100_000;
 
-/// The number behind the name of a command in a table.
-fn figure(table: &str, command: &str) -> f64 {
-    let word = table.split_whitespace().skip_while(|word| *word != command).nth(1);
-    word.and_then(|word| word.parse().ok()).unwrap_or_else(|| panic!("no {command} in {table}"))
-}
+/// How many samples each `measure_` test takes for a median.
+const SAMPLE_COUNT: usize = 11;
 
-/// Returns an `MSET` request with `key_count` keys.
-fn mset_request(key_count: usize) -> Vec<u8> {
-    let keys: Vec<String> = (0..key_count).map(|number| format!("key:{number:012}")).collect();
-    let pairs = keys.iter().flat_map(|key| [key.as_bytes(), b"value"]);
-    resp(&[&b"MSET"[..]].into_iter().chain(pairs).collect::<Vec<_>>())
-}
-
-/// How long the slowest write of a client takes while another client sends this request, in
-/// milliseconds.
-fn longest_wait(server: &Server, request: &[u8]) -> f64 {
-    let write = |_, goes_on: &dyn Fn() -> bool| {
-        let (mut conn, mut longest) = (server.connect(), Duration::ZERO);
-        while goes_on() {
-            let started_at = Instant::now();
-            conn.assert_reply("PUT other value\n", "OK\n");
-            longest = longest.max(started_at.elapsed());
-        }
-        longest.as_secs_f64() * 1_000.0
-    };
-    under_load(1, write, || {
-        server.connect().assert_reply(request, "+OK\r\n");
-        // The followers apply it now.
-        thread::sleep(Duration::from_millis(300));
-    })[0]
-}
-
+/// A mistake in how `kvstore bench` counts or times its requests would spoil every figure that is
+/// measured with it. An independent tool would not make the same mistake.
 #[test]
-#[ignore = "takes half a minute"]
-fn measure_write_latency_during_a_large_mset() {
-    let _alone = lock_measurements();
-    let (cluster, request) = (RaftCluster::start(3, &[]), mset_request(300_000));
-    let leader = &cluster[cluster.leader()];
-    let mut waits: Vec<f64> = (0..11).map(|_| longest_wait(leader, &request)).collect();
-    waits.sort_by(f64::total_cmp);
-    let (least, most) = (waits[0], waits[waits.len() - 1]);
-    println!("median {:.0} ms, from {least:.0} to {most:.0}", median(waits));
+#[ignore = "takes half a minute of both processors"]
+fn the_bench_agrees_with_redis_benchmark() {
+    require!(have("redis-benchmark", "redis-tools"));
+    const RATIO_MIN: f64 = 0.5;
+    let server = Server::start(&[]);
+
+    // Keys are chosen at random, so it takes several writes per key to create nearly all of them.
+    let fill = Workload { command: "SET", pipeline: 32, request_count: 5 * BENCHMARK_KEY_COUNT };
+    run_redis_benchmark(&server, fill);
+
+    // Without pipelining, `redis-benchmark` needs a whole processor for itself, and so shows less.
+    for (workload, ratio_max) in [
+        (Workload { command: "SET", pipeline: 1, request_count: 250_000 }, 2.5),
+        (Workload { command: "GET", pipeline: 1, request_count: 250_000 }, 2.5),
+        (Workload { command: "SET", pipeline: 16, request_count: 2_500_000 }, 2.0),
+        (Workload { command: "GET", pipeline: 16, request_count: 2_500_000 }, 2.0),
+    ] {
+        let Workload { command, pipeline, .. } = workload;
+        measure_with_retries(
+            &format!("{command} at pipeline {pipeline}, times what redis-benchmark says"),
+            || compare_benchmarks(&server, workload),
+            |ratio| (RATIO_MIN..ratio_max).contains(ratio),
+        );
+    }
 }
 
 /// An `MSET` is atomic, so it locks the shards of all its keys at once, and other clients wait.
@@ -75,12 +58,12 @@ fn measure_the_stall_during_an_atomic_mset() {
     let _alone = lock_measurements();
 
     for key_count in [1_000, 10_000, 100_000, 500_000] {
-        let request = mset_request(key_count);
+        let request = encode_mset(key_count);
 
         // Each round has a new server, because inserting keys takes longer than replacing them.
         let mut waits = Vec::new();
-        for _ in 0..11 {
-            waits.push(longest_wait(&Server::start(&[]), &request));
+        for _ in 0..SAMPLE_COUNT {
+            waits.push(measure_longest_wait_ms(&Server::start(&[]), &request));
         }
 
         let worst = waits.iter().copied().fold(0.0, f64::max);
@@ -88,42 +71,148 @@ fn measure_the_stall_during_an_atomic_mset() {
     }
 }
 
+/// Raft commits writes in the order of its log, so a small write has to wait for a large one.
+#[test]
+#[ignore = "takes half a minute"]
+fn measure_write_latency_during_a_large_mset() {
+    let _alone = lock_measurements();
+    let cluster = RaftCluster::start(3, &[]);
+    let request = encode_mset(300_000);
+    let leader = &cluster[cluster.leader()];
+
+    let mut waits = Vec::new();
+    for _ in 0..SAMPLE_COUNT {
+        waits.push(measure_longest_wait_ms(leader, &request));
+    }
+
+    waits.sort_by(f64::total_cmp);
+    let best = waits[0];
+    let worst = waits[SAMPLE_COUNT - 1];
+    println!("median {:.0} ms, from {best:.0} to {worst:.0}", median(waits));
+}
+
+/// Shows how much a single key with an expiry slows down the export of many keys without one.
 #[test]
 #[ignore = "takes half a minute"]
 fn measure_export_time_with_one_expiring_key() {
     let _alone = lock_measurements();
     let server = Server::start(&[]);
-    server.connect().assert_reply(mset_request(300_000), "+OK\r\n");
-    let export_after = |request: &str| {
-        assert_eq!(server.connect().query(request), "+OK");
-        let started_at = Instant::now();
-        run_kvstore(format!("export localhost {}", server.port)).success();
-        started_at.elapsed().as_secs_f64()
-    };
-    let ratio = || export_after("SET session 1 EX 1000") / export_after("SET session 1");
-    let ratios: Vec<f64> = (0..11).map(|_| ratio()).collect();
+    server.connect().assert_reply(encode_mset(300_000), "+OK\r\n");
+
+    let mut ratios = Vec::new();
+    for _ in 0..SAMPLE_COUNT {
+        server.connect().check("SET session 1 EX 1000 -> +OK");
+        let with_expiry = time_export(&server);
+
+        server.connect().check("SET session 1 -> +OK");
+        let without_expiry = time_export(&server);
+
+        ratios.push(with_expiry.div_duration_f64(without_expiry));
+    }
+
     println!("{:.2} times as long as without it", median(ratios));
 }
 
-#[test]
-#[ignore = "takes half a minute of both processors"]
-fn the_bench_agrees_with_redis_benchmark() {
-    require!(have("redis-benchmark", "redis-tools"));
-    let server = Server::start(&[]);
-    redis_benchmark(server.port, "SET", 32, 5 * KEYS);
-    // Unpipelined, `redis-benchmark` needs a whole processor for itself, and so shows less.
-    for (command, pipeline, requests, most) in [
-        ("SET", 1, 250_000, 2.5),
-        ("GET", 1, 250_000, 2.5),
-        ("SET", 16, 2_500_000, 2.0),
-        ("GET", 16, 2_500_000, 2.0),
-    ] {
-        let ratio = |_| {
-            let ours = bench(server.port, command, pipeline);
-            ours / redis_benchmark(server.port, command, pipeline, requests)
-        };
-        let what = format!("{command} at pipeline {pipeline}, times what redis-benchmark says");
-        let measure = || median((0..ROUNDS).map(ratio).collect());
-        measure_with_retries(&what, measure, |ratio| (0.5..most).contains(ratio));
+/// The requests that a benchmark sends.
+#[derive(Clone, Copy)]
+struct Workload {
+    /// `GET` or `SET`.
+    command: &'static str,
+    /// How many requests a client sends before it reads their replies.
+    pipeline: u32,
+    /// How many requests `redis-benchmark` sends. `kvstore bench` runs for a fixed time instead.
+    request_count: u32,
+}
+
+/// Returns the throughput that `kvstore bench` reports, as a multiple of what `redis-benchmark`
+/// reports. This is the median of several rounds.
+fn compare_benchmarks(server: &Server, workload: Workload) -> f64 {
+    const ROUNDS: usize = 3;
+
+    let mut ratios = Vec::new();
+    for _ in 0..ROUNDS {
+        let ours = run_bench(server, workload);
+        let theirs = run_redis_benchmark(server, workload);
+        ratios.push(ours / theirs);
     }
+    median(ratios)
+}
+
+/// Runs `kvstore bench`, and returns the requests per second that it reports.
+fn run_bench(server: &Server, workload: Workload) -> f64 {
+    let Workload { command, pipeline, .. } = workload;
+    let read_percent = if command == "GET" { 100 } else { 0 };
+    let options = format!(
+        "--pipeline {pipeline} --keys {BENCHMARK_KEY_COUNT} --reads {read_percent} --seconds 2"
+    );
+
+    let table = run_kvstore(format!("bench 127.0.0.1 {} {options}", server.port)).success();
+    parse_throughput(&table, command)
+}
+
+/// Runs `redis-benchmark`, and returns the requests per second that it reports.
+fn run_redis_benchmark(server: &Server, workload: Workload) -> f64 {
+    let Workload { command, pipeline, request_count } = workload;
+    // 50 clients and values of 64 bytes are the defaults of `kvstore bench`.
+    let options = format!(
+        "-t {command} -c 50 -P {pipeline} -n {request_count} -d 64 -r {BENCHMARK_KEY_COUNT} --csv"
+    );
+
+    let mut benchmark = command_from(format!("redis-benchmark -p {} {options}", server.port));
+    let csv = run(&mut benchmark, "").success();
+    parse_throughput(&csv.replace(['"', ','], " "), command)
+}
+
+/// Returns the number that follows the name of `command` in a table of results.
+fn parse_throughput(table: &str, command: &str) -> f64 {
+    let word = table.split_whitespace().skip_while(|word| *word != command).nth(1);
+    word.and_then(|word| word.parse().ok()).unwrap_or_else(|| panic!("no {command} in {table}"))
+}
+
+/// Returns an `MSET` request with `key_count` keys.
+fn encode_mset(key_count: usize) -> Vec<u8> {
+    let keys: Vec<String> = (0..key_count).map(|number| format!("key:{number:012}")).collect();
+
+    let mut args: Vec<&[u8]> = vec![b"MSET"];
+    for key in &keys {
+        args.push(key.as_bytes());
+        args.push(b"value");
+    }
+    encode_request(&args)
+}
+
+/// Sends `request` while another client keeps writing, and returns how many milliseconds the
+/// slowest of those writes has taken.
+fn measure_longest_wait_ms(server: &Server, request: &[u8]) -> f64 {
+    // Followers apply the request after the leader has replied, which may delay writes too.
+    const OBSERVATION_AFTER_REPLY: Duration = Duration::from_millis(300);
+
+    let longest_waits = under_load(
+        1,
+        |_, should_continue| time_slowest_write(server, should_continue),
+        || {
+            server.connect().assert_reply(request, "+OK\r\n");
+            thread::sleep(OBSERVATION_AFTER_REPLY);
+        },
+    );
+    longest_waits[0].as_secs_f64() * 1_000.0
+}
+
+/// Writes a key for as long as `should_continue` returns true, and returns the longest latency.
+fn time_slowest_write(server: &Server, should_continue: &dyn Fn() -> bool) -> Duration {
+    let mut connection = server.connect();
+    let mut longest = Duration::ZERO;
+    while should_continue() {
+        let started_at = Instant::now();
+        connection.assert_reply("PUT other value\n", "OK\n");
+        longest = longest.max(started_at.elapsed());
+    }
+    longest
+}
+
+/// Returns how long `kvstore export` takes.
+fn time_export(server: &Server) -> Duration {
+    let started_at = Instant::now();
+    export(server, "").success();
+    started_at.elapsed()
 }
