@@ -1,6 +1,11 @@
 //! A node that is waiting for its cluster's data never reports a key as missing.
+//!
+//! A has the key `session`. B has just joined, and a client asks it for that key before A has sent
+//! it. "Not found" would log the user out, so B waits for a second, and then replies with an error.
 
-use crate::common::*;
+use crate::common::{
+    Node, assert_ok, free_port, http, in_threads, own_keys, query, wait_for_peer_state,
+};
 
 const CATCHING_UP: &str = "still catching up with the other nodes";
 
@@ -30,45 +35,48 @@ const DEPENDENT_REQUESTS: &[&str] = &[
     "MULTI; FLUSHDB; EXEC",
 ];
 
-/// Makes `node` advertise an address at which nothing listens, and starts it. Its peers can then
-/// send it nothing.
-fn restart_unreachable(node: &mut Node) {
-    node.options = vec![format!("--advertise=127.0.0.1:{}", free_port())];
-    node.restart();
-}
-
-/// Returns a node that has `session`, and a new node that waits in vain for that node's data.
-fn start_source_and_waiting_node() -> [Node; 2] {
-    let source = Node::memory().start();
-    assert_ok(&source, "SET session 'logged in' EX 1000");
-
-    let mut waiting = Node::memory().peer(source.port);
-    restart_unreachable(&mut waiting);
-    wait_for_peer_state(&waiting, source.port, "live");
-    [source, waiting]
-}
-
+/// Many writes read as well. On B, `EXPIRE session 100` would find no key and do nothing, and
+/// `FLUSHALL` would miss the keys that have not arrived yet.
 #[test]
 fn a_request_that_depends_on_a_key_fails_until_the_key_has_arrived() {
-    let [source, waiting] = start_source_and_waiting_node();
+    let [a, b] = start_source_and_waiting_node();
 
     // Each request waits for a second before it fails, so send them all at once.
     in_threads(DEPENDENT_REQUESTS.len(), |index| {
         let request = DEPENDENT_REQUESTS[index];
-        let reply = waiting.connect().query(request);
+        let reply = b.connect().query(request);
         assert!(reply.contains(CATCHING_UP), "{request} -> {reply}");
     });
 
     // None of them has changed anything.
-    assert_eq!(own_keys(&waiting), 0);
-    assert_eq!(query(&source, "GET session"), "logged in");
+    assert_eq!(own_keys(&b), 0);
+    assert_eq!(query(&a, "GET session"), "logged in");
 }
 
+/// A *blind write* does not depend on the old value, so nothing that A may send can make it wrong.
+#[test]
+fn blind_writes_succeed_and_make_their_keys_readable() {
+    let [_a, b] = start_source_and_waiting_node();
+
+    b.connect().check(
+        "SET a 1 EX 100; GETEX a PERSIST     -> +OK; '1'
+         MSET b 2 c 3; DEL b c; MGET b c     -> +OK; :2; [nil, nil]
+         DELETE d; GET d                     -> +OK; nil
+         MULTI; SET e 5; EXPIRE e 100; EXEC  -> +OK; +QUEUED; +QUEUED; [+OK, :1]",
+    );
+    http::check(
+        b.port,
+        "DELETE /keys/f -> 204
+         GET /keys/f    -> 404",
+    );
+}
+
+/// B will refuse these commands even after it has caught up, so a retry would be in vain.
 #[test]
 fn a_command_that_needs_raft_says_so_instead_of_suggesting_a_retry() {
-    let [_source, waiting] = start_source_and_waiting_node();
+    let [_a, b] = start_source_and_waiting_node();
 
-    waiting.connect().check(
+    b.connect().check(
         r#"INCR session                                         -> -ERR …--raft…
            GETDEL session                                       -> -ERR …--raft…
            MSETNX other 1 session new                           -> -ERR …--raft…
@@ -77,34 +85,29 @@ fn a_command_that_needs_raft_says_so_instead_of_suggesting_a_retry() {
     );
 }
 
-#[test]
-fn blind_writes_succeed_and_make_their_keys_readable() {
-    let [_source, waiting] = start_source_and_waiting_node();
-
-    waiting.connect().check(
-        "SET a 1 EX 100; GETEX a PERSIST     -> +OK; '1'
-         MSET b 2 c 3; DEL b c; MGET b c     -> +OK; :2; [nil, nil]
-         DELETE d; GET d                     -> +OK; nil
-         MULTI; SET e 5; EXPIRE e 100; EXEC  -> +OK; +QUEUED; +QUEUED; [+OK, :1]",
-    );
-    http::check(
-        waiting.port,
-        "DELETE /keys/f -> 204
-         GET /keys/f    -> 404",
-    );
-}
-
 /// If each request waited a second of its own, the first reply would come after ten minutes, long
 /// after the connection's read has timed out.
 #[test]
 fn the_requests_of_a_pipeline_share_one_wait() {
     const REQUESTS_OF_EACH_KIND: usize = 120;
-    let [_source, waiting] = start_source_and_waiting_node();
+    let [_a, b] = start_source_and_waiting_node();
 
     let kinds = "GET session; MGET other session; PERSIST session; DEL other session; DBSIZE";
-    let replies = waiting.connect().pipeline(&[kinds; REQUESTS_OF_EACH_KIND].join("; "));
+    let replies = b.connect().pipeline(&[kinds; REQUESTS_OF_EACH_KIND].join("; "));
 
     for reply in replies {
         assert!(reply.contains(CATCHING_UP), "{reply}");
     }
+}
+
+/// Starts A, which has the key `session`, and a new node B, which waits in vain for A's data.
+fn start_source_and_waiting_node() -> [Node; 2] {
+    let a = Node::memory().start();
+    assert_ok(&a, "SET session 'logged in' EX 1000");
+
+    // B advertises an address at which nothing listens, so A cannot send it anything.
+    let advertise = format!("--advertise=127.0.0.1:{}", free_port());
+    let b = Node::memory().with(&[&advertise]).peer(a.port).start();
+    wait_for_peer_state(&b, a.port, "live");
+    [a, b]
 }

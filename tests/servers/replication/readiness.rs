@@ -1,128 +1,182 @@
-//! A node reports ready only when it has the cluster's data. Otherwise a rolling restart would
-//! continue until it had stopped the last node with a copy.
+//! A node reports ready only when it has the cluster's data.
+//!
+//! An operator replaces A, B and C one at a time, and moves on whenever `/readyz` succeeds. If each
+//! new node reported ready while it was still empty, the operator would stop the last node that has
+//! a copy of the data.
 
-use crate::common::*;
+use crate::common::{
+    Node, assert_has, assert_ok, client, get, own_keys, poll, put_keys, query, readiness,
+    replicate, start_linked, wait_for_peer_state, wait_for_reply, wait_for_value, wait_until,
+    wait_until_not_ready, wait_until_ready,
+};
 
+/// Neither node has a disk, so at each restart the other node has the only copy.
 #[test]
 fn a_rolling_restart_of_in_memory_nodes_loses_nothing() {
-    let [first, second] = [Node::memory(), Node::memory()];
-    let mut nodes = start_linked([first.peer(second.port), second]);
-    put_keys(&nodes[0], 20_000, 1);
-    wait_for_reply(&nodes[1], "DBSIZE", 20_000);
+    const KEYS: usize = 20_000;
+
+    // Each node is the other's seed.
+    let a = Node::memory();
+    let b = Node::memory();
+    let mut nodes = start_linked([a.peer(b.port), b]);
+    put_keys(&nodes[0], KEYS, 1);
+    wait_for_reply(&nodes[1], "DBSIZE", KEYS);
+    let last_key = format!("key{}", KEYS - 1);
+
     for index in [0, 1, 0] {
-        nodes[index].restart();
-        // A key that is still to come is waited for. After a second, the client has to ask again.
-        let value = poll("it answers", || client(&nodes[index]).get("key19999").ok());
+        let node = &mut nodes[index];
+        node.restart();
+
+        // A read of a key that has not arrived may fail, but must never say "not found".
+        let value = poll("the read succeeds", || client(node).get(&last_key).ok());
         assert_eq!(value, Some(b"v".into()));
-        wait_until_ready(&nodes[index]);
-        assert_eq!(query(&nodes[index], "DBSIZE"), "20000");
+
+        wait_until_ready(node);
+        assert_eq!(query(node, "DBSIZE"), KEYS.to_string());
     }
 }
 
-/// An in-memory pod restarts, and its network comes up only a little later.
+/// B starts in a container whose network comes up a little later, so at first no seed responds. If
+/// B concluded at once that it is the first node of a new cluster, it would be ready without data.
 #[test]
 fn an_empty_node_is_not_ready_until_its_seed_has_had_time_to_reply() {
-    let other = Node::memory();
-    let pod = Node::memory().peer(other.port).with(&["--peer=late.invalid:1"]).start();
-    assert_eq!(readiness(&pod), "503 not ready: starting: waiting for a peer with data to respond");
-    let other = other.start();
-    assert_ok(&other, "PUT k v");
-    wait_until_ready(&pod);
-    wait_for_value(&pod, "k", Some("v"));
+    // A is not running yet, and the name of B's other seed does not resolve.
+    let a = Node::memory();
+    let b = Node::memory().peer(a.port).with(&["--peer=late.invalid:1"]).start();
+    assert_eq!(readiness(&b), "503 not ready: starting: waiting for a peer with data to respond");
+
+    let a = a.start();
+    assert_ok(&a, "PUT k v");
+
+    wait_until_ready(&b);
+    wait_for_value(&b, "k", Some("v"));
 }
 
+/// C's seed A has no data to send. If C waited for B all the same, one offline member would keep
+/// every new node from becoming ready.
 #[test]
-fn an_empty_node_is_not_ready_while_a_member_expects_another_id_at_its_address() {
-    let [mut founder, mut second, third] =
-        start_linked([Node::memory(), Node::disk(), Node::memory()]);
-    assert_ok(&third, "PUT k v");
-    founder.kill();
-    second.kill();
-    let second = Node::memory().on_port(second.port).peer(founder.port).start();
-    let misses = format!("{} expected a different node id at this address", third.address());
-    wait_until_not_ready(&second, &misses);
-    // Another one without data changes nothing.
-    let fourth = Node::memory().peer(second.port).start();
-    wait_for_peer_state(&second, fourth.port, "live");
-    wait_until_not_ready(&second, &misses);
-    // Nor does a client, which does not know what is missing.
-    query(&second, "PUT k w");
-    assert_has(readiness(&second), "503 ");
+fn a_new_node_of_an_empty_cluster_does_not_wait_for_an_offline_member() {
+    let [a, b] = start_linked([Node::disk(), Node::disk()]);
+    drop(b);
+
+    let c = Node::disk().peer(a.port).start();
+
+    wait_until_ready(&c);
+    assert_eq!(get(&c, "k"), None);
 }
 
+/// A founded the cluster, so it has no seed. Without its data directory, it looks like the first
+/// node of a new cluster. Its only clue is that B dials it and asks for its old node id.
 #[test]
 fn a_first_node_that_has_lost_its_directory_is_not_ready_until_it_has_the_data() {
-    let [mut first, second] = start_linked([Node::disk(), Node::disk()]);
-    replicate(&first, "SET k v", &second);
-    first.restart_empty();
-    assert_has(readiness(&first), "503 ");
-    wait_until_not_ready(&first, "restart it with an empty --data-dir");
-    first.seeds = vec![second.address()];
-    first.restart();
-    wait_for_value(&first, "k", Some("v"));
-    wait_until_ready(&first);
+    let [mut a, b] = start_linked([Node::disk(), Node::disk()]);
+    replicate(&a, "SET k v", &b);
+
+    // A is unready from the start, and says what to do once B has dialed it.
+    a.restart_empty();
+    assert_has(readiness(&a), "503 ");
+    wait_until_not_ready(&a, "restart it with an empty --data-dir");
+
+    // With B as its seed, A rejoins.
+    a.seeds = vec![b.address()];
+    a.restart();
+    wait_for_value(&a, "k", Some("v"));
+    wait_until_ready(&a);
 }
 
-/// Each of the two empty nodes has the other as its seed, and can reach it.
+/// B comes back empty, and its seed A is down. C has the data, but asks for B's old node id, so the
+/// two do not replicate. If B became ready anyway, the operator would go on to stop C.
+#[test]
+fn an_empty_node_is_not_ready_while_a_member_expects_another_id_at_its_address() {
+    let [mut a, mut b, c] = start_linked([Node::memory(), Node::disk(), Node::memory()]);
+    assert_ok(&c, "PUT k v");
+    a.kill();
+    b.kill();
+
+    let new_b = Node::memory().on_port(b.port).peer(a.port).start();
+    let reason = format!("{} expected a different node id at this address", c.address());
+    wait_until_not_ready(&new_b, &reason);
+
+    // Meeting another empty node brings none of the missing data.
+    let d = Node::memory().peer(new_b.port).start();
+    wait_for_peer_state(&new_b, d.port, "live");
+    wait_until_not_ready(&new_b, &reason);
+
+    // Neither does a client's write.
+    query(&new_b, "PUT k w");
+    assert_has(readiness(&new_b), "503 ");
+}
+
+/// A and B both lose their data, and each has the other as its seed. Together they look like a new,
+/// empty cluster. If they stayed ready after C has dialed them, they would hide that C has the only
+/// copy.
 #[test]
 fn two_nodes_that_lost_their_directories_do_not_make_each_other_ready() {
-    let mut nodes = start_linked([(); 3].map(|()| Node::disk()));
-    assert_ok(&nodes[2], "SET k v");
-    nodes.iter().for_each(|node| wait_for_value(node, "k", Some("v")));
-    nodes.iter_mut().for_each(Node::kill);
-    let [first, second, whole] = &mut nodes;
-    first.seeds = vec![second.address()];
-    for node in [&mut *first, &mut *second] {
-        node.restart_empty();
+    let [mut a, mut b, mut c] = start_linked([Node::disk(), Node::disk(), Node::disk()]);
+    assert_ok(&c, "SET k v");
+    for node in [&a, &b, &c] {
+        wait_for_value(node, "k", Some("v"));
     }
-    wait_for_peer_state(first, second.port, "live");
-    whole.restart();
-    let hint = format!("restart it with an empty --data-dir and --peer {}", whole.address());
-    wait_until_not_ready(first, &hint);
-    wait_until_not_ready(second, &hint);
-    first.seeds = vec![whole.address()];
-    first.restart();
-    // The other one follows.
-    for node in [first, second] {
+    for node in [&mut a, &mut b, &mut c] {
+        node.kill();
+    }
+
+    // A and B find each other before C is back.
+    a.seeds = vec![b.address()];
+    a.restart_empty();
+    b.restart_empty();
+    wait_for_peer_state(&a, b.port, "live");
+    c.restart();
+
+    let advice = format!("restart it with an empty --data-dir and --peer {}", c.address());
+    wait_until_not_ready(&a, &advice);
+    wait_until_not_ready(&b, &advice);
+
+    // It is enough to give A the new seed, because B learns of C from A.
+    a.seeds = vec![c.address()];
+    a.restart();
+    for node in [&a, &b] {
         wait_for_value(node, "k", Some("v"));
         wait_until_ready(node);
     }
 }
 
-/// The node receives the data slowly, and is killed halfway. When it restarts, no peer is
-/// available.
+/// B receives A's data slowly, so for a long time it has some keys but not all. Neither B itself
+/// after a crash, nor a node C that joins through B, may mistake that part for the whole.
 #[test]
 #[ignore = "waits for a slow path"]
 fn a_node_is_not_ready_until_its_initial_sync_is_complete_in_ci() {
     const KEYS: usize = 12_000;
-    let mut old = Node::disk().start();
-    put_keys(&old, KEYS, 1_000);
-    let (mut new, path) = Node::disk().peer(old.port).behind_slow_proxy(400_000);
-    new.restart();
-    // It names one that has no more than a part itself.
-    let third = Node::disk().peer(path).start();
-    wait_until("a part is here", || own_keys(&new) > 0);
-    wait_until_ready(&third);
-    assert_eq!(own_keys(&third), KEYS);
-    drop(third);
-    // Batches of about 1,010 keys come from both others, and the newest may not be on the disk yet.
-    wait_until("three batches are here", || own_keys(&new) > 2_100);
-    old.kill();
-    new.options.clear();
-    new.restart();
-    assert!((1..KEYS).contains(&own_keys(&new)));
-    assert_has(query(&new, "GET nothing"), "still catching up with the other nodes");
-    assert_has(readiness(&new), "503 ");
-    old.restart();
-    wait_until_ready(&new);
-    assert_eq!(own_keys(&new), KEYS);
-}
+    const VALUE_BYTES: usize = 1_000;
+    const BYTES_PER_SECOND_TO_B: u64 = 400_000;
+    // A batch has about 1,010 keys. B receives batches from both A and C, and the newest from each
+    // may not be on its disk yet. With more keys than two batches have, some survive a crash.
+    const KEYS_OF_TWO_BATCHES: usize = 2_100;
 
-#[test]
-fn a_new_node_of_an_empty_cluster_does_not_wait_for_an_offline_member() {
-    let [first, away] = start_linked([Node::disk(), Node::disk()]);
-    drop(away);
-    let new = Node::disk().peer(first.port).start();
-    wait_until_ready(&new);
-    assert_eq!(get(&new, "k"), None);
+    let mut a = Node::disk().start();
+    put_keys(&a, KEYS, VALUE_BYTES);
+    let (b, proxy_port) = Node::disk().peer(a.port).behind_slow_proxy(BYTES_PER_SECOND_TO_B);
+    let mut b = b.start();
+
+    // C's seed has only a part of the data, but C is not ready until it has all of it.
+    let c = Node::disk().peer(proxy_port).start();
+    wait_until("B has some keys", || own_keys(&b) > 0);
+    wait_until_ready(&c);
+    assert_eq!(own_keys(&c), KEYS);
+    drop(c);
+
+    // B crashes partway through, and restarts without the proxy while no peer is running.
+    wait_until("B has three batches", || own_keys(&b) > KEYS_OF_TWO_BATCHES);
+    a.kill();
+    b.options.clear();
+    b.restart();
+    let recovered_keys = own_keys(&b);
+    assert!((1..KEYS).contains(&recovered_keys), "B has {recovered_keys} of {KEYS} keys");
+    assert_has(query(&b, "GET nothing"), "still catching up with the other nodes");
+    assert_has(readiness(&b), "503 ");
+
+    // B becomes ready once A is back and has sent the rest.
+    a.restart();
+    wait_until_ready(&b);
+    assert_eq!(own_keys(&b), KEYS);
 }
