@@ -1,127 +1,216 @@
-//! `PEER FORGET` without `--raft`: the removed node hands off its last writes, and cannot rejoin.
+//! `PEER FORGET` removes a member: the node hands off its last writes, and cannot rejoin.
+//!
+//! A and B keep their tombstones for as long as a member C may return. Removing C lets them drop
+//! those tombstones, and from then on C's old values could bring deleted keys back. So C's node id
+//! is *banned* for good. If C is still running, it may have writes that no other node has, so it is
+//! given a short time to send them (a *handoff*).
 
-use crate::common::*;
+use std::time::Instant;
 
+use crate::common::{
+    FAULT_INJECTION, NIL, Node, WAIT_TIMEOUT, assert_has, assert_ok, client, get, peer_row,
+    put_keys, query, replicate, replication_field, replication_number, start_in_memory,
+    start_linked, under_load, wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value,
+    wait_until, wait_until_not_ready,
+};
+
+/// What a node says once it has learned of its own ban.
 const REMOVED: &str = "this id was removed from the cluster";
 
-#[track_caller]
-fn forget(node: &Node, other: &Node) {
-    assert_ok(node, &format!("PEER FORGET {}", other.address()));
-}
-
+/// If only A forgot C, then B would gossip it back. And if the ban ended with A's process, C could
+/// rejoin a month later with values that have long been deleted.
 #[test]
 fn a_dead_node_is_forgotten_by_all_and_the_ban_survives_a_restart() {
-    let [mut first, second, mut dead] = start_linked([Node::disk(), Node::memory(), Node::disk()]);
-    let id = replication_field(&dead, "node_id");
-    dead.kill();
-    wait_for_peer_state(&first, dead.port, "connecting");
-    assert_ok(&first, &format!("PEER FORGET {id}"));
-    wait_until("nobody lists it", || {
-        peer_row(&first, dead.port).or(peer_row(&second, dead.port)).is_none()
+    let [mut a, b, mut c] = start_linked([Node::disk(), Node::memory(), Node::disk()]);
+    let id_of_c = replication_field(&c, "node_id");
+    c.kill();
+    wait_for_peer_state(&a, c.port, "connecting");
+
+    assert_ok(&a, &format!("PEER FORGET {id_of_c}"));
+    wait_until("neither A nor B lists C", || {
+        peer_row(&a, c.port).is_none() && peer_row(&b, c.port).is_none()
     });
-    assert_has(query(&first, "PEER FORGET localhost:1"), "no peer has the address");
-    let itself = format!("PEER FORGET {}", replication_field(&first, "node_id"));
-    assert_has(query(&first, &itself), "cannot forget itself");
-    // No running node remembers the ban.
-    drop(second);
-    first.restart();
-    dead.restart();
-    wait_for_peer_state(&dead, first.port, &format!("refused: {REMOVED}"));
-    wait_for_peer_state(&Node::disk().peer(first.port).start(), first.port, "live");
+
+    // A refuses to forget an unknown address, or itself.
+    assert_has(query(&a, "PEER FORGET localhost:1"), "no peer has the address");
+    let id_of_a = replication_field(&a, "node_id");
+    assert_has(query(&a, &format!("PEER FORGET {id_of_a}")), "cannot forget itself");
+
+    // Stop every process that knows of the ban, so that only A's data directory has it.
+    drop(b);
+    a.restart();
+    c.restart();
+    wait_for_peer_state(&c, a.port, &format!("refused: {REMOVED}"));
+
+    // The ban does not keep other nodes from joining.
+    let d = Node::disk().peer(a.port).start();
+    wait_for_peer_state(&d, a.port, "live");
 }
 
+/// B is removed while it is running, and some clients still use it. If B went on replying `OK`,
+/// their writes would be lost when it is switched off.
 #[test]
 fn a_forgotten_node_neither_receives_nor_accepts_writes() {
-    let [first, second] = start_in_memory(&[]);
-    replicate(&first, "PUT k v", &second);
-    let forget = format!("PEER FORGET {}", second.address());
-    first.connect().check(&format!("{forget}; SET later v; WAIT 1 300 -> +OK; +OK; :0"));
+    let [a, b] = start_in_memory(&[]);
+    replicate(&a, "PUT k v", &b);
+
+    // Not even the very next write on the same connection reaches B.
+    let address_of_b = b.address();
+    a.connect()
+        .check(&format!("PEER FORGET {address_of_b}; SET later v; WAIT 1 300 -> +OK; +OK; :0"));
+
+    // B refuses writes, but still serves the data that it has.
     for command in ["PUT other w", "DELETE other", "FLUSHALL"] {
-        wait_for_text(REMOVED, || query(&second, command));
+        wait_for_text(REMOVED, || query(&b, command));
     }
-    assert_eq!([query(&second, "GET k"), query(&second, "GET later")], ["v", NIL]);
-    wait_until_not_ready(&second, REMOVED);
-    second.wait_for_log(REMOVED);
-    first.wait_for_log("was removed with PEER FORGET");
-    assert!(replication_number(&first, "peers_refused") > 0);
-    // What was deleted since would come back through a new node.
-    let third = Node::memory().peer(second.port).start();
-    wait_for_peer_state(&third, second.port, "connecting");
-    third.wait_for_log(REMOVED);
-    assert_eq!(get(&third, "k"), None);
+    assert_eq!(query(&b, "GET k"), "v");
+    assert_eq!(query(&b, "GET later"), NIL);
+
+    // Both nodes tell the operator.
+    wait_until_not_ready(&b, REMOVED);
+    b.wait_for_log(REMOVED);
+    a.wait_for_log("was removed with PEER FORGET");
+    assert!(replication_number(&a, "peers_refused") > 0);
+
+    // B gives no data to a new node C, which is not banned and could carry deleted keys back to A.
+    let c = Node::memory().peer(b.port).start();
+    wait_for_peer_state(&c, b.port, "connecting");
+    c.wait_for_log(REMOVED);
+    assert_eq!(get(&c, "k"), None);
 }
 
-/// With the partition, the node that runs `PEER FORGET` cannot reach the forgotten node, but
-/// another member can.
+/// Clients are writing to C when A removes it. Replication is asynchronous, so C has acknowledged
+/// writes that it has not sent yet. If A and B refused C from that moment on, those would be lost.
 #[test]
 fn a_running_node_hands_off_its_last_writes_when_it_is_forgotten() {
-    for is_cut in [false, true] {
-        let [first, second, third] = start_in_memory(&[FAULT_INJECTION]);
-        if is_cut {
-            assert_ok(&first, &format!("PARTITION {}", third.address()));
-        }
-        let write_until_refused = |writer: usize, _: &dyn Fn() -> bool| {
-            let (mut client, started_at) = (client(&third), Instant::now());
-            let keys = (0..).take_while(|_| started_at.elapsed() < WAIT_TIMEOUT);
-            keys.take_while(|key| client.put(format!("{writer}:{key}"), "v").is_ok()).count()
-        };
-        let written = under_load(3, write_until_refused, || {
-            wait_until("many keys arrive", || {
-                replication_number(&second, "records_merged") > 2_000
+    let nodes = start_in_memory(&[FAULT_INJECTION]);
+
+    check_handoff_under_load(&nodes);
+}
+
+/// A cannot reach C, so C learns of its ban from B, and B must accept the handoff.
+#[test]
+fn a_running_node_hands_off_its_last_writes_through_another_member() {
+    let nodes = start_in_memory(&[FAULT_INJECTION]);
+    let [a, _b, c] = &nodes;
+    assert_ok(a, &format!("PARTITION {}", c.address()));
+
+    check_handoff_under_load(&nodes);
+}
+
+/// D writes a key that reaches only C, and dies. If C handed off only its own clients' writes, the
+/// last copy of that key would leave the cluster with C.
+#[test]
+fn a_forgotten_node_hands_off_writes_that_only_it_has_received() {
+    let [a, b, c, mut d] = start_in_memory(&[FAULT_INJECTION]);
+    assert_ok(&d, &format!("PARTITION {}", a.address()));
+    assert_ok(&d, &format!("PARTITION {}", b.address()));
+
+    // C relays the first key in an anti-entropy round. It pauses for a few seconds after a round,
+    // so the second key stays on C for now.
+    replicate(&d, "PUT k v", &a);
+    replicate(&d, "PUT last v", &c);
+    d.kill();
+
+    forget(&a, &c);
+
+    wait_for_value(&a, "last", Some("v"));
+}
+
+/// An operator replaces A with B, and removes A before B has received all the data. Without a
+/// handoff, the rest would be lost.
+#[test]
+fn a_new_node_that_forgets_the_one_with_the_data_still_gets_it() {
+    // Enough keys that the transfer is still running when A is removed.
+    const KEYS: usize = 20_000;
+
+    let a = Node::memory().start();
+    put_keys(&a, KEYS, 1);
+
+    let b = Node::memory().peer(a.port).start();
+    forget(&b, &a);
+
+    wait_for_reply(&b, "DBSIZE", KEYS);
+}
+
+/// B misses a delete, and is then removed. Its handoff includes the old value. A has no member left
+/// that needs the tombstone, but if A dropped it now, the handoff would bring the key back.
+#[test]
+fn a_forgotten_node_does_not_resurrect_deleted_keys() {
+    let [a, b] = start_linked([Node::memory().with(&[FAULT_INJECTION]), Node::disk()]);
+    replicate(&a, "PUT k v", &b);
+    assert_ok(&a, &format!("PARTITION {}", b.address()));
+    assert_ok(&a, "DELETE k");
+    assert_ok(&b, "PUT late v");
+
+    forget(&a, &b);
+    assert_ok(&a, "HEAL");
+
+    // The arrival of `late` shows that the handoff has taken place.
+    wait_for_value(&a, "late", Some("v"));
+    assert_eq!(get(&a, "k"), None);
+    b.wait_for_log(REMOVED);
+}
+
+/// A restarted node refuses `DBSIZE` until it has caught up, but A sends nothing to a removed node.
+/// If B waited for A all the same, the operator could never list B's keys to save them.
+#[test]
+fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
+    let [a, mut b] = start_linked([Node::memory(), Node::disk()]);
+    assert_ok(&b, "PUT k v");
+    forget(&a, &b);
+    b.wait_for_log(REMOVED);
+    assert_ok(&a, "PUT later v");
+
+    b.restart();
+    b.wait_for_log("is connected; syncing");
+
+    wait_for_reply(&b, "DBSIZE", 1);
+}
+
+/// Makes `node` remove `member` from the cluster.
+#[track_caller]
+fn forget(node: &Node, member: &Node) {
+    assert_ok(node, &format!("PEER FORGET {}", member.address()));
+}
+
+/// Makes A remove C while clients write to C. Checks that A and B both forget C, and end up with
+/// every write that C has acknowledged.
+fn check_handoff_under_load(nodes: &[Node; 3]) {
+    const WRITERS: usize = 3;
+    // Once B has received this many records, the writers are up to speed.
+    const WARM_UP_RECORDS: u64 = 2_000;
+
+    let [a, b, c] = nodes;
+    let acknowledged_by_writer = under_load(
+        WRITERS,
+        |writer, _| write_until_refused(c, writer),
+        || {
+            wait_until("many keys have reached B", || {
+                replication_number(b, "records_merged") > WARM_UP_RECORDS
             });
-            forget(&first, &third);
-        });
-        for node in [&first, &second] {
-            wait_for_reply(node, "DBSIZE", written.iter().sum::<usize>());
-            wait_until("it has forgotten the node", || peer_row(node, third.port).is_none());
-        }
+            forget(a, c);
+        },
+    );
+
+    let acknowledged: usize = acknowledged_by_writer.iter().sum();
+    for node in [a, b] {
+        wait_for_reply(node, "DBSIZE", acknowledged);
+        wait_until("the node has forgotten C", || peer_row(node, c.port).is_none());
     }
 }
 
-#[test]
-fn a_forgotten_node_hands_off_writes_that_only_it_has_received() {
-    let [first, second, third, mut fourth] = start_in_memory(&[FAULT_INJECTION]);
-    assert_ok(&fourth, &format!("PARTITION {}", first.address()));
-    assert_ok(&fourth, &format!("PARTITION {}", second.address()));
-    // After the first key, the third node compares. It rests when the second one comes.
-    replicate(&fourth, "PUT k v", &first);
-    replicate(&fourth, "PUT last v", &third);
-    fourth.kill();
-    forget(&first, &third);
-    wait_for_value(&first, "last", Some("v"));
-}
+/// Writes new keys until a write fails or [`WAIT_TIMEOUT`] has passed. Returns how many succeeded.
+fn write_until_refused(node: &Node, writer: usize) -> usize {
+    let mut client = client(node);
+    let started_at = Instant::now();
 
-#[test]
-fn a_new_node_that_forgets_the_one_with_the_data_still_gets_it() {
-    let old = Node::memory().start();
-    put_keys(&old, 20_000, 1);
-    let new = Node::memory().peer(old.port).start();
-    forget(&new, &old);
-    wait_for_reply(&new, "DBSIZE", 20_000);
-}
-
-#[test]
-fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
-    let [first, mut second] = start_linked([Node::memory(), Node::disk()]);
-    assert_ok(&second, "PUT k v");
-    forget(&first, &second);
-    second.wait_for_log(REMOVED);
-    assert_ok(&first, "PUT later v");
-    second.restart();
-    second.wait_for_log("is connected; syncing");
-    wait_for_reply(&second, "DBSIZE", 1);
-}
-
-#[test]
-fn a_forgotten_node_does_not_resurrect_deleted_keys() {
-    let [first, second] = start_linked([Node::memory().with(&[FAULT_INJECTION]), Node::disk()]);
-    replicate(&first, "PUT k v", &second);
-    assert_ok(&first, &format!("PARTITION {}", second.address()));
-    assert_ok(&first, "DELETE k");
-    assert_ok(&second, "PUT late v");
-    forget(&first, &second);
-    assert_ok(&first, "HEAL");
-    wait_for_value(&first, "late", Some("v"));
-    assert_eq!(get(&first, "k"), None);
-    second.wait_for_log(REMOVED);
+    let mut acknowledged = 0;
+    while started_at.elapsed() < WAIT_TIMEOUT {
+        if client.put(format!("{writer}:{acknowledged}"), "v").is_err() {
+            break;
+        }
+        acknowledged += 1;
+    }
+    acknowledged
 }
