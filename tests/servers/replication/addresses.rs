@@ -1,7 +1,18 @@
-//! Unusual addresses: link-local IPv6 addresses, and URLs that contain a password.
+//! Unusual addresses: a link-local IPv6 address works, and a password in an address is never
+//! printed.
+//!
+//! Redis clients accept URLs such as `redis://user:password@host:port`. This store refuses
+//! them. If its error repeated the address, the password would end up in logs and bug reports.
 
-use crate::common::*;
-use network::Network;
+use std::path::Path;
+
+use kvstore::client::Client;
+
+use crate::common::network::Network;
+use crate::common::{
+    FAULT_INJECTION, Node, Output, Server, assert_like, binary, kvstore, query, run, run_kvstore,
+    split_args, wait_for_text,
+};
 
 /// Ways to put a password into an address. Each password contains `hunter`.
 const ADDRESSES_WITH_PASSWORDS: [&str; 5] = [
@@ -12,10 +23,18 @@ const ADDRESSES_WITH_PASSWORDS: [&str; 5] = [
     "localhost/?password=hunter:1",
 ];
 
-#[track_caller]
-fn assert_no_password(output: &Output) {
-    let printed = format!("{}{}", output.stdout, output.stderr);
-    assert!(!printed.contains("hunter"), "{printed}");
+/// A link-local address such as `fe80::1%peers` is usable only together with the name of its
+/// interface. If A dropped that name from the address that B advertises, it could not dial B.
+#[test]
+fn clients_and_peers_reach_a_node_at_a_link_local_address() {
+    let Some(network) = Network::create(2) else { return };
+    let a = start_at_link_local_address(&network, 0, "fe80::1");
+    let _b = start_at_link_local_address(&network, 1, "fe80::2");
+    a.wait_for_log("is live");
+
+    // The client accepts the host with or without brackets.
+    wait_for_text("OK", || query_from_first_machine(&network, "fe80::1%peers", "SET name Dylan"));
+    wait_for_text("Dylan", || query_from_first_machine(&network, "[fe80::2%peers]", "GET name"));
 }
 
 #[test]
@@ -49,7 +68,8 @@ fn a_password_in_a_variable_appears_neither_in_an_error_nor_in_the_help() {
         error.expect(2, "", "…KVSTORE_PEER (from the environment)…not HOST:PORT…");
         assert_no_password(&error);
 
-        assert_no_password(&run(kvstore("server --help").env("KVSTORE_PEER", address), ""));
+        let help = run(kvstore("server --help").env("KVSTORE_PEER", address), "");
+        assert_no_password(&help);
     }
 }
 
@@ -75,33 +95,36 @@ fn no_command_repeats_a_password_in_an_address() {
 
 #[test]
 fn the_library_does_not_repeat_a_password_in_an_address() {
-    // This is no URL, and it does not end in a port, so nothing is looked up or dialed.
+    // This is not a URL, and it does not end in a port, so nothing is looked up or dialed.
     let error = Client::connect("user:hunter2@localhost").unwrap_err();
 
     assert_like(error.to_string(), "cannot connect to ***: …");
 }
 
-#[test]
-fn clients_and_peers_reach_a_node_at_a_link_local_address() {
-    let Some(network) = Network::create(2) else { return };
+/// Asserts that a process has printed none of the passwords in [`ADDRESSES_WITH_PASSWORDS`].
+#[track_caller]
+fn assert_no_password(output: &Output) {
+    let printed = format!("{}{}", output.stdout, output.stderr);
+    assert!(!printed.contains("hunter"), "{printed}");
+}
 
+/// Gives `machine` the link-local address `ip`, and starts a node there whose seed is `fe80::1`.
+/// Each machine has its own network namespace, so the port can be fixed.
+fn start_at_link_local_address(network: &Network, machine: usize, ip: &str) -> Server {
     // Each machine's interface to the other one is called `peers`.
-    let nodes = [0, 1].map(|machine| {
-        let add_address = format!("address add fe80::{}/64 dev peers nodad", machine + 1);
-        run(network.run_on(machine, Path::new("ip")).args(split_args(&add_address)), "").success();
+    let add_address = format!("address add {ip}/64 dev peers nodad");
+    run(network.run_on(machine, Path::new("ip")).args(split_args(&add_address)), "").success();
 
-        let host = format!("fe80::{}%peers", machine + 1);
-        let mut server = network.run_on(machine, binary());
-        server.args(["server", "7000", "--insecure", "--bind", &host]);
-        server.args(["--advertise", &format!("[{host}]:7000"), "--peer", "[fe80::1%peers]:7000"]);
-        Server::spawn(server).expect("start the server")
-    });
-    nodes[0].wait_for_log("is live");
+    let host = format!("{ip}%peers");
+    let mut server = network.run_on(machine, binary());
+    server.args(["server", "7000", "--insecure", "--bind", &host]);
+    server.args(["--advertise", &format!("[{host}]:7000"), "--peer", "[fe80::1%peers]:7000"]);
+    Server::spawn(server).expect("start the server")
+}
 
-    let client = |host: &str, command: &str| {
-        let mut client = network.run_on(0, binary());
-        run(client.args(["client", host, "7000"]).args(split_args(command)), "").stdout
-    };
-    wait_for_text("OK", || client("fe80::1%peers", "SET name Dylan"));
-    wait_for_text("Dylan", || client("[fe80::2%peers]", "GET name"));
+/// Sends `command` to the node at `host` with `kvstore client`, and returns what the client prints.
+fn query_from_first_machine(network: &Network, host: &str, command: &str) -> String {
+    let mut client = network.run_on(0, binary());
+    client.args(["client", host, "7000"]).args(split_args(command));
+    run(&mut client, "").stdout
 }
