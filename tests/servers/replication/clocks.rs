@@ -1,254 +1,198 @@
-//! Clock skew: which node reports a wrong clock, how a node recovers once its clock is corrected,
-//! and what a restarted node cannot know.
+//! One wrong clock does not make values expire early or late.
+//!
+//! Clocks decide when a value expires, and which of two writes wins. So a node does not simply
+//! trust its own. The nodes compare their clocks, and each uses the time on which a majority
+//! agrees, the *cluster time*. `src/base/clock.rs` has the rules, and `future_timestamps.rs` tests
+//! what happens when a wrong time has got into a record all the same.
 
-use super::peer_protocol::merge_from_the_future;
-use crate::common::*;
+use std::ops::RangeInclusive;
 
-const DAY_MS: u64 = 86_400_000;
-const REFUSED: &str = "refused: replication rejected: some writes have timestamps";
+use super::wrong_clock::{DAY_MS, WrongClock};
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_ok, free_port, query, readiness, replicate,
+    replication_number, start_in_memory, start_linked, wait_for_peer_row, wait_for_peer_state,
+    wait_for_reply, wait_for_value, wait_until, wait_until_lost, wait_until_ready,
+};
 
-/// A folder with a library that sets a process's wall clock ahead, and with the file that says how
-/// far.
-struct WrongClock(TempDir);
+// A day is 86,400 s. A measured difference is not exact, so these match only its first digits.
+const PEER_IS_A_DAY_AHEAD: &str = "clock_ahead_ms=86";
+const PEER_IS_A_DAY_BEHIND: &str = "clock_ahead_ms=-86";
 
-impl WrongClock {
-    /// A clock that is so far ahead. Where it cannot be built, the test is skipped.
-    fn ahead(ms: u64) -> Option<WrongClock> {
-        let clock = have("cc", "gcc").then(|| WrongClock(TempDir::new().unwrap()))?;
-        let mut cc = command_from("cc -shared -fPIC -o");
-        cc.arg(clock.0.path().join("wrong_clock.so"));
-        let built = run(cc.arg(repository().join("tests/clocks/wrong_clock.c")), "");
-        if built.code != Some(0) || !cfg!(target_os = "linux") {
-            skip(&format!("no library for Linux's LD_PRELOAD: {}", built.stderr));
-            return None;
-        }
-        clock.set_ahead(ms);
-        Some(clock)
-    }
-
-    fn set_ahead(&self, ms: u64) {
-        let new = self.0.path().join("new");
-        fs::write(&new, ms.to_string()).unwrap();
-        fs::rename(new, self.0.path().join("ahead_ms")).unwrap();
-    }
-
-    /// The node, with this clock.
-    fn on(&self, node: Node) -> Node {
-        // `LD_PRELOAD` itself cannot take a path with spaces.
-        let node = node.env("LD_LIBRARY_PATH", self.0.path()).env("LD_PRELOAD", "wrong_clock.so");
-        node.env("WRONG_CLOCK", self.0.path().join("ahead_ms"))
-    }
-}
-
-fn ttl(server: &Server, key: &str) -> i64 {
-    query(server, &format!("TTL {key}")).parse().expect("seconds")
-}
-
+/// C's clock is a day ahead. If C believed it, A's values with an hour to live would expire on
+/// arrival, and C's own would live a day too long on A and B.
 #[test]
 fn one_wrong_clock_is_outvoted_by_two_correct_ones() {
-    let Some(clock) = WrongClock::ahead(DAY_MS) else { return };
-    let [first, second] = start_in_memory(&[]);
-    let wrong = clock.on(Node::memory()).peer(first.port).peer(second.port).start();
-    wrong.wait_for_log("this machine's clock differs by 86");
-    assert_ok(&first, "SET theirs v EX 3600");
-    replicate(&wrong, "SET session v EX 3600", &second);
-    wait_for_value(&wrong, "theirs", Some("v"));
-    assert!(ttl(&second, "session") <= 3_600);
-    let time = |node| query(node, "TIME").lines().next().unwrap().parse::<u64>().expect("seconds");
-    assert!(time(&wrong).abs_diff(time(&second)) < 60, "locks compute their expiry from it");
-    let own = "200 ready\nthis machine's clock is 86400 s ahead of the cluster's time; correct";
-    wait_until("it says that it is wrong", || readiness(&wrong).starts_with(own));
-    let other = format!(":{} is 86400 s ahead of this machine's; correct the wrong", wrong.port);
-    wait_until("the others name it", || readiness(&second).matches(&other).count() == 1);
-    // It jumps.
+    // Far less than a day, and more than the time between two requests.
+    const TIME_DIFFERENCE_SECONDS_MAX: u64 = 60;
+
+    let Some(clock) = WrongClock::create(DAY_MS) else { return };
+    let [a, b] = start_in_memory(&[]);
+    let c = clock.attach_to(Node::memory()).peer(a.port).peer(b.port).start();
+    c.wait_for_log("this machine's clock differs by 86");
+
+    // Values keep their lifetimes in both directions.
+    assert_ok(&a, "SET theirs v EX 3600");
+    replicate(&c, "SET session v EX 3600", &b);
+    wait_for_value(&c, "theirs", Some("v"));
+    assert!(query_ttl(&b, "session") <= 3_600);
+
+    // `TIME` returns the cluster time too, because clients compute the expiry of locks from it.
+    let difference = query_time(&c).abs_diff(query_time(&b));
+    assert!(difference < TIME_DIFFERENCE_SECONDS_MAX, "C and B differ by {difference} s");
+
+    // C stays ready, and both sides tell the operator which clock is wrong.
+    let report_of_c =
+        "200 ready\nthis machine's clock is 86400 s ahead of the cluster's time; correct";
+    wait_until("C reports its own clock", || readiness(&c).starts_with(report_of_c));
+    let report_of_b = format!(":{} is 86400 s ahead of this machine's; correct the wrong", c.port);
+    wait_until("B reports C's clock once", || readiness(&b).matches(&report_of_b).count() == 1);
+
+    // Correcting the clock makes it jump back by a day, which does not disturb C.
     clock.set_ahead(0);
-    replicate(&wrong, "SET after v", &second);
-    wait_until_ready(&wrong);
+    replicate(&c, "SET after v", &b);
+    wait_until_ready(&c);
 }
 
-/// The monotonic clock stops while a machine is suspended. When it resumes, every process on it
-/// sees the wall clock jump.
-#[test]
-fn no_value_expires_early_after_the_host_of_all_nodes_was_suspended() {
-    for options in [&[][..], &["--raft", FAST_ELECTIONS]] {
-        let Some(clock) = WrongClock::ahead(0) else { return };
-        let node = || clock.on(Node::disk().with(options));
-        let first = node().start();
-        let others = [(); 2].map(|()| node().peer(first.port).start());
-        wait_for_reply(&first, "SET before v EX 172800", "OK");
-        others.iter().for_each(|other| wait_for_value(other, "before", Some("v")));
-        clock.set_ahead(DAY_MS);
-        // The nodes ask each other for the time. Until then, they go by that from before the jump.
-        wait_until("the day counts, and a new value lives as long as it should", || {
-            wait_for_reply(&first, "SET after v EX 600", "OK");
-            thread::sleep(Duration::from_millis(20));
-            others.iter().all(|other| {
-                (86_000..=86_400).contains(&ttl(other, "before"))
-                    && (590..=600).contains(&ttl(other, "after"))
-            })
-        });
-        replicate(&first, "SET before newer", &others[0]);
-    }
-}
-
-#[test]
-fn a_slightly_fast_clock_is_refused_and_recovers_by_itself() {
-    // One node lets a record 20 s ahead in, so its clock is 20 s ahead; the other allows 15 s.
-    let first = Node::disk().with(&["--max-clock-skew=15"]).start();
-    wait_until_ready(&first);
-    let ahead = Node::memory().peer(first.port).start();
-    wait_for_peer_state(&ahead, first.port, "live");
-    merge_from_the_future(&ahead, 20_000);
-    assert_ok(&ahead, "PUT k v");
-    wait_for_peer_state(&ahead, first.port, REFUSED);
-    assert_eq!(get(&first, "k"), None);
-    assert!(replication_number(&first, "records_refused_clock_skew") > 0);
-    ahead.connect().assert_reply("PUT k w\nWAIT 1 100\n", "OK\n0\n");
-    // The other direction works, and in five seconds time has caught up.
-    replicate(&first, "PUT other v", &ahead);
-    wait_for_value(&first, "k", Some("w"));
-    wait_for_peer_state(&ahead, first.port, "live");
-}
-
-#[test]
-fn a_node_whose_clock_was_wrong_before_it_had_peers_is_refused_until_it_restamps() {
-    let Some(clock) = WrongClock::ahead(DAY_MS) else { return };
-    let (right, mut wrong) = (Node::disk().start(), clock.on(Node::disk()).start());
-    assert_ok(&right, "SET gone v");
-    assert_ok(&wrong, "SET during v");
-    wait_until_ready(&right);
-    clock.set_ahead(0);
-    assert_ok(&wrong, "DELETE gone");
-    assert_ok(&wrong, "SET after v");
-    wait_until_ready(&wrong);
-
-    // A restart with a right clock does not help, but says what does.
-    wrong.seeds = vec![right.address()];
-    wrong.restart();
-    wrong.wait_for_log("3 of 3 records have timestamps up to 8");
-    wait_for_peer_state(&wrong, right.port, REFUSED);
-    wait_until_not_ready(&wrong, "restart its node once with --restamp");
-    wait_until_ready(&right);
-
-    let mut healed = wrong.with(&["--restamp"]).start();
-    wait_for_peer_state(&healed, right.port, "live");
-    wait_until_ready(&healed);
-    for (key, value) in [("during", Some("v")), ("after", Some("v")), ("gone", None)] {
-        wait_for_value(&right, key, value);
-        assert_eq!(get(&healed, key).as_deref(), value);
-    }
-    replicate(&right, "SET during newer", &healed);
-
-    healed.options.clear();
-    healed.restart();
-    wait_for_peer_state(&healed, right.port, "live");
-    wait_until_ready(&healed);
-    assert!(!healed.log().contains("ahead of"));
-    assert_eq!(get(&healed, "gone"), None);
-}
-
-#[test]
-fn a_new_node_is_not_ready_while_it_refuses_all_data() {
-    let Some(clock) = WrongClock::ahead(DAY_MS) else { return };
-    let wrong = clock.on(Node::memory()).start();
-    assert_ok(&wrong, "MSET first v second v");
-    clock.set_ahead(0);
-    let right = Node::memory().peer(wrong.port).start();
-    wait_for_peer_state(&right, wrong.port, "live");
-    // A client's write does not bring what is missing.
-    query(&right, "PUT second w");
-    wait_until_not_ready(&right, "catching up with the other nodes");
-    assert_ok(&right, &format!("PEER FORGET {}", wrong.address()));
-    wait_until_ready(&right);
-    assert_eq!(get(&right, "first"), None);
-}
-
-#[test]
-fn a_node_reports_and_restamps_its_records_with_future_timestamps() {
-    let node = Node::disk().start();
-    wait_until_ready(&node);
-    merge_from_the_future(&node, 50_000);
-    wait_until_ready(&node);
-    let node = node.with(&["--max-clock-skew=10"]).start();
-    node.wait_for_log("1 of 1 records have timestamps up to 4");
-    let node = node.with(&["--restamp"]).start();
-    wait_until_ready(&node);
-    assert_eq!(query(&node, "GET future"), "v");
-}
-
-/// A machine has one clock, however many nodes it has run. A pod that moves is a new node at each
-/// start.
+/// An in-memory node is restarted again and again on a machine whose clock is a day ahead, and is a
+/// new member each time. If each of its former selves kept a vote, they would soon outvote A and B,
+/// and the session would expire.
 #[test]
 fn a_machine_has_one_vote_however_often_its_node_was_replaced() {
-    let Some(clock) = WrongClock::ahead(DAY_MS) else { return };
-    let nodes = start_in_memory::<2>(&[]);
-    replicate(&nodes[0], "SET session v EX 3600", &nodes[1]);
-    for _ in 0..4 {
-        let mut wrong = clock.on(Node::memory()).peer(nodes[0].port).peer(nodes[1].port).start();
-        for node in &nodes {
-            wait_for_peer_state(node, wrong.port, "live");
-            wait_for_peer_row(node, wrong.port, "clock_ahead_ms=86");
+    // More than enough for a majority against two correct clocks.
+    const STARTS: usize = 4;
+
+    let Some(clock) = WrongClock::create(DAY_MS) else { return };
+    let [a, b] = start_in_memory(&[]);
+    replicate(&a, "SET session v EX 3600", &b);
+
+    for _ in 0..STARTS {
+        let mut c = clock.attach_to(Node::memory()).peer(a.port).peer(b.port).start();
+        for node in [&a, &b] {
+            wait_for_peer_state(node, c.port, "live");
+            wait_for_peer_row(node, c.port, PEER_IS_A_DAY_AHEAD);
             assert_eq!(query(node, "GET session"), "v");
         }
-        wrong.kill();
-        for node in &nodes {
-            wait_until_lost(node, wrong.port);
+
+        c.kill();
+        for node in [&a, &b] {
+            wait_until_lost(node, c.port);
             assert_eq!(query(node, "GET session"), "v");
         }
     }
 }
 
-/// All clocks were ahead and have been corrected. The cluster's data was written before that.
-#[test]
-fn a_restarted_node_accepts_the_timestamps_that_the_majority_has() {
-    let Some(clock) = WrongClock::ahead(DAY_MS) else { return };
-    let mut nodes = start_linked([(); 3].map(|()| clock.on(Node::memory())));
-    assert_ok(&nodes[0], "PUT k v");
-    nodes.iter().for_each(|node| wait_for_value(node, "k", Some("v")));
-    clock.set_ahead(0);
-    nodes[2].restart();
-    wait_until_ready(&nodes[2]);
-    assert_eq!(query(&nodes[2], "GET k"), "v");
-}
-
-/// A machine joins while another is offline, and then its clock is set back.
+/// A and B agree on the time, and B goes offline. C joins, and then its clock is set back by a day.
+/// If A followed C, one clock of three would have decided, and values would live a day too long.
 #[test]
 fn a_new_member_does_not_take_the_clock_vote_of_an_offline_one() {
-    let [Some(right), Some(clock)] = [DAY_MS; 2].map(WrongClock::ahead) else { return };
-    let [first, away] = start_linked([(); 2].map(|()| right.on(Node::disk())));
-    wait_for_peer_row(&first, away.port, "version=");
-    drop(away);
-    let third = clock.on(Node::memory()).peer(first.port).start();
-    wait_for_peer_row(&first, third.port, "version=");
-    assert_ok(&first, "SET session v EX 3600");
-    clock.set_ahead(0);
-    wait_for_peer_row(&first, third.port, "clock_ahead_ms=-86");
-    assert!(ttl(&first, "session") <= 3_600, "one of three clocks has decided");
+    // A `WrongClock` cannot be behind the real time, so all clocks start a day ahead.
+    let Some(steady_clock) = WrongClock::create(DAY_MS) else { return };
+    let Some(clock_of_c) = WrongClock::create(DAY_MS) else { return };
+    let [a, b] =
+        start_linked([steady_clock.attach_to(Node::disk()), steady_clock.attach_to(Node::disk())]);
+    wait_for_peer_row(&a, b.port, "version=");
+    drop(b);
+
+    let c = clock_of_c.attach_to(Node::memory()).peer(a.port).start();
+    wait_for_peer_row(&a, c.port, "version=");
+    assert_ok(&a, "SET session v EX 3600");
+
+    clock_of_c.set_ahead(0);
+    wait_for_peer_row(&a, c.port, PEER_IS_A_DAY_BEHIND);
+
+    let ttl = query_ttl(&a, "session");
+    assert!(ttl <= 3_600, "the session has {ttl} s to live, so A has followed C's clock");
 }
 
+/// A, B and C run on a laptop that sleeps for a day. Its monotonic clock stops meanwhile, so each
+/// node sees its wall clock jump. This time the jump is right. If a node kept the old time while
+/// the others moved on, the values that it writes would expire on arrival.
+#[test]
+fn no_value_expires_early_after_the_host_of_all_nodes_was_suspended() {
+    // The lifetimes that should remain, in seconds, allowing for the time that the test takes.
+    const ONE_DAY_LEFT: RangeInclusive<i64> = 86_000..=86_400;
+    const TEN_MINUTES_LEFT: RangeInclusive<i64> = 590..=600;
+    let modes: [&[&str]; 2] = [&[], &["--raft", FAST_ELECTIONS]];
+
+    for options in modes {
+        let Some(clock) = WrongClock::create(0) else { return };
+        let a = clock.attach_to(Node::disk().with(options)).start();
+        let b = clock.attach_to(Node::disk().with(options)).peer(a.port).start();
+        let c = clock.attach_to(Node::disk().with(options)).peer(a.port).start();
+
+        // This value has two days to live.
+        wait_for_reply(&a, "SET before v EX 172800", "OK");
+        wait_for_value(&b, "before", Some("v"));
+        wait_for_value(&c, "before", Some("v"));
+
+        clock.set_ahead(DAY_MS);
+
+        // A node uses the old time until it has asked its peers again, so repeat the write.
+        wait_until("the old value has aged by a day, and a new one has its full lifetime", || {
+            wait_for_reply(&a, "SET after v EX 600", "OK");
+            [&b, &c].iter().all(|node| {
+                ONE_DAY_LEFT.contains(&query_ttl(node, "before"))
+                    && TEN_MINUTES_LEFT.contains(&query_ttl(node, "after"))
+            })
+        });
+        replicate(&a, "SET before newer", &b);
+    }
+}
+
+/// In Raft mode, the leader's clock decides. If a follower hid the values that look expired by its
+/// own clock, a key could be missing there and present on the leader. And if asking the leader took
+/// a log entry, every such read would cost a write.
 #[test]
 fn with_raft_a_follower_whose_clock_is_ahead_asks_the_leader_and_the_log_does_not_grow() {
-    let Some(clock) = WrongClock::ahead(0) else { return };
-    let cluster = RaftCluster::from_nodes([Node::raft(), clock.on(Node::raft())]);
-    let (leader, follower) = (&cluster[0], &cluster[1]);
+    const READS: usize = 10;
+
+    let Some(clock) = WrongClock::create(0) else { return };
+    let cluster = RaftCluster::from_nodes([Node::raft(), clock.attach_to(Node::raft())]);
+    let leader = &cluster[0];
+    let follower = &cluster[1];
     assert_ok(leader, "SET k v EX 3600");
+
     clock.set_ahead(DAY_MS);
-    let last = replication_number(leader, "raft_last_index");
-    for _ in 0..10 {
-        assert_eq!([query(follower, "GET k"), query(follower, "EXISTS k k nobody")], ["v", "2"]);
+    let last_index_before = replication_number(leader, "raft_last_index");
+    for _ in 0..READS {
+        assert_eq!(query(follower, "GET k"), "v");
+        assert_eq!(query(follower, "EXISTS k k nobody"), "2");
     }
-    assert_eq!(replication_number(leader, "raft_last_index"), last);
+
+    assert_eq!(replication_number(leader, "raft_last_index"), last_index_before);
 }
 
+/// An in-memory node forgets its last timestamp when it restarts. If that timestamp was ahead of
+/// the wall clock, and no peer can remind the node of it, a new write can lose against an older
+/// one. The node cannot prevent that, so it warns the operator.
 #[test]
 fn an_isolated_in_memory_node_warns_that_its_writes_may_lose_conflicts() {
-    let warning = "may be overwritten by writes from before the restart";
-    let alone = Node::memory().peer(free_port()).start();
-    alone.wait_for_log(warning);
-    // A node on disk knows its times, and one that gets an answer learns them.
+    const WARNING: &str = "may be overwritten by writes from before the restart";
+
+    let isolated = Node::memory().peer(free_port()).start();
+    isolated.wait_for_log(WARNING);
+
+    // A node with a data directory finds its last timestamp there.
     let durable = Node::disk().peer(free_port()).start();
     durable.wait_for_log("0 of 1 peers known");
-    let joined = Node::memory().peer(alone.port).start();
-    joined.wait_for_log("1 of 1 peers known");
-    assert!(!durable.log().contains(warning) && !joined.log().contains(warning));
+
+    // A node that reaches a peer learns the latest timestamp in the handshake.
+    let connected = Node::memory().peer(isolated.port).start();
+    connected.wait_for_log("1 of 1 peers known");
+
+    for log in [durable.log(), connected.log()] {
+        assert!(!log.contains(WARNING), "{log}");
+    }
+}
+
+/// Returns the seconds that `key` has left to live, or a negative number as `TTL` does.
+fn query_ttl(server: &Server, key: &str) -> i64 {
+    query(server, &format!("TTL {key}")).parse().expect("the reply is a number")
+}
+
+/// Returns the server's time in seconds since 1970.
+fn query_time(server: &Server) -> u64 {
+    let reply = query(server, "TIME");
+    let seconds = reply.lines().next().expect("the reply has two elements");
+    seconds.parse().expect("the seconds are a number")
 }

@@ -1,13 +1,43 @@
-//! Eventual mode: several nodes without `--raft`.
+//! Eventual mode: every node accepts writes, and the nodes converge once they can communicate.
+//!
+//! Start with the files about the data:
+//!
+//! - Every write reaches every node, despite crashes and partitions: `convergence.rs`.
+//! - A deleted key stays deleted, and its memory is freed in the end: `tombstones.rs`.
+//! - One wrong clock does not make values expire early or late: `clocks.rs`.
+//! - Records from the future are refused, and can be repaired: `future_timestamps.rs`.
+//!
+//! Nodes come and go:
+//!
+//! - Nodes find each other through a seed, and separate clusters stay separate: `membership.rs`.
+//! - A node reports ready only when it has the cluster's data: `readiness.rs`.
+//! - While it waits for a peer's data, a node does not report a key as missing: `catching_up.rs`.
+//! - A removed node hands off its last writes, and cannot rejoin: `forgetting.rs`.
+//! - A copy of a data directory cannot pass for the original node: `copies.rs`.
+//!
+//! Nodes talk over a network:
+//!
+//! - Writes get through a slow link, and a link that is refused retries cheaply: `slow_links.rs`.
+//! - The requests between nodes are checked, and get the documented replies: `peer_protocol.rs`.
+//! - A faulty peer cannot exhaust a node's memory or block its clients: `faulty_peers.rs`.
+//! - Link-local addresses work, and a password in an address is never printed: `addresses.rs`.
+//!
+//! A node that the comments call A is the variable `a` in the code. With `fake_peer.rs` a test
+//! plays a node itself, and with `wrong_clock.rs` it sets a node's clock. `src/replication/mod.rs`
+//! explains the design.
 
 mod addresses;
 mod catching_up;
 mod clocks;
 mod convergence;
 mod copies;
+mod fake_peer;
+mod faulty_peers;
 mod forgetting;
+mod future_timestamps;
 mod membership;
 mod peer_protocol;
 mod readiness;
 mod slow_links;
 mod tombstones;
+mod wrong_clock;

@@ -1,353 +1,347 @@
-//! The peer protocol, byte by byte. The test acts as a peer that dials a node or is dialed by it.
+//! The requests between nodes are checked, and get the documented replies, byte for byte.
+//!
+//! During an upgrade, nodes of different releases talk to each other, so these bytes must not
+//! change by accident. In most of these tests, A is a real node, and the test plays its peer B.
 
-use crate::common::*;
-use kvstore::command::operation::{OpResult, Operation};
+use kvstore::client::{Response, encode_request};
 use kvstore::config::KEY_BYTES_MAX;
-use kvstore::node::ConnectionState;
 use kvstore::peers::requests::{PeerReply, PeerRequest};
 use kvstore::store::KeyValueStore;
-use kvstore::store::digest::{SHARDS, bucket_of, key_hash, shard_of};
+use kvstore::store::digest::{bucket_of, key_hash, shard_of};
 use kvstore::store::record::Record;
-use kvstore::store::version::{COUNTER_BITS, Version, cluster_time_ms};
-use std::io;
+use kvstore::store::version::{Version, cluster_time_ms};
 
-/// The node id of the peer that the test plays.
-const ID: &str = "00000000000000a1";
-/// Its address, unless the test listens. Nobody listens here.
-const NOWHERE: &str = "localhost:1";
-/// The reply to a batch of which one record was merged.
-const ONE_MERGED: &str = "*2\r\n:1\r\n:0\r\n";
+use super::fake_peer::{
+    FAKE_PEER_ID, NOWHERE, ONE_MERGED, connect_as_peer, encode_hello, encode_merge, encode_record,
+    format_hello_fields,
+};
+use super::wrong_clock::DAY_MS;
+use crate::common::{
+    FAULT_INJECTION, MIB, Node, PASSWORD, RawConnection, Server, assert_has, assert_like, client,
+    encode_pipeline, get, query, replication_number, start_in_memory, wait_for_peer_state,
+    wait_for_reply, wait_until, wait_until_ready,
+};
 
-/// The words with which that peer introduces itself to `acceptor`.
-fn introduction(address: &str, handler: &str) -> String {
-    format!("2 kvstore {ID} 00000000000000aa memory 0 {address} eventual - {handler}")
-}
-
-fn hello(words: &str) -> Vec<u8> {
-    encode_pipeline(format!("PEER HELLO {words}").trim_end())
-}
-
-/// A connection that the node takes for that of a peer at this address.
-fn connect_as_peer(server: &Server, address: &str) -> RawConnection {
-    let mut conn = server.connect();
-    conn.send(hello(&introduction(address, &replication_field(server, "node_id"))));
-    let answer = Response::read(&mut BufReader::new(&conn.stream)).expect("an answer");
-    assert!(matches!(&answer, Response::Array(lists) if lists.len() == 3), "{answer:?}");
-    conn
-}
-
-/// A record that was stamped so many milliseconds from now.
-fn record(key: &str, value: &[u8], ahead_ms: i64) -> Vec<u8> {
-    let time = cluster_time_ms().saturating_add_signed(ahead_ms) << COUNTER_BITS;
-    let (version, mut bytes) = (Version { time, origin: 1 }, Vec::new());
-    Record { version, key: key.as_bytes(), value: Some(value), expiry_ms: None }.encode(&mut bytes);
-    bytes
-}
-
-fn merge(records: &[u8]) -> Vec<u8> {
-    resp(&[b"PEER", b"MERGE", records])
-}
-
-/// Hands over a record on a new connection.
-fn push(server: &Server, record: &[u8]) {
-    connect_as_peer(server, NOWHERE).assert_reply(merge(record), ONE_MERGED);
-}
-
-/// Sets a node's clock ahead with a record from a peer.
-pub fn merge_from_the_future(server: &Server, ahead_ms: i64) {
-    push(server, &record("future", b"v", ahead_ms));
-}
-
-/// A port at which `answer` serves each call, once the caller has sent something.
-fn answering(answer: impl Fn(&mut TcpStream) -> io::Result<()> + Clone + Send + 'static) -> u16 {
-    listen(move |mut stream| {
-        let _ = stream.read(&mut [0; 4096]).and_then(|_| answer(&mut stream));
-        never_reply(stream);
-    })
-}
-
+/// A node with another protocol version or replication mode would misread A's messages. So the
+/// handshake fails before any data is sent, and says what the operator has to change.
 #[test]
-fn a_hello_of_any_version_but_2_is_refused_with_a_hint() {
-    let node = Node::disk().start();
-    wait_until_ready(&node);
-    let mut conn = connect_as_peer(&node, NOWHERE);
-    let other = "00000000000000a2";
-    let raft = format!("2 kvstore {other} 00000000000000b2 disk 1 {NOWHERE} raft {other} anyone");
-    node.connect().send(hello(&raft));
-    node.wait_for_log("PEER HELLO: only one of the two nodes runs with --raft");
-    let old = format!("1 kvstore {other} 00000000000000b2 memory 1 {NOWHERE}");
-    for (words, reason) in [
-        (&*old, "protocol version '1' is not supported, only 2"),
+fn a_hello_is_accepted_only_with_the_same_mode_and_protocol_version() {
+    const OTHER_ID: &str = "00000000000000a2";
+
+    let a = Node::disk().start();
+    wait_until_ready(&a);
+    let mut connection = connect_as_peer(&a, NOWHERE);
+
+    // A node that runs with `--raft`.
+    let raft_fields =
+        format!("2 kvstore {OTHER_ID} 00000000000000b2 disk 1 {NOWHERE} raft {OTHER_ID} anyone");
+    a.connect().send(encode_hello(&raft_fields));
+    a.wait_for_log("PEER HELLO: only one of the two nodes runs with --raft");
+
+    // Version 1, no version at all, and the older name of the handshake.
+    let version_1_fields = format!("1 kvstore {OTHER_ID} 00000000000000b2 memory 1 {NOWHERE}");
+    let cases = [
+        (version_1_fields.as_str(), "protocol version '1' is not supported, only 2"),
         ("", "expected 10 fields, got 0"),
-    ] {
+    ];
+    for (fields, reason) in cases {
         let refusal = format!("-ERR PEER HELLO: {reason}; run the same release on all nodes\r\n");
-        conn.assert_reply(hello(words), refusal);
+        connection.assert_reply(encode_hello(fields), refusal);
     }
-    assert_like(conn.query("PEER MEET 1"), "-ERR PEER HELLO: protocol version '1' …");
-    assert_eq!(replication_number(&node, "peers_refused"), 4);
-    // The answer, byte for byte.
-    conn.send(hello(&introduction(NOWHERE, "anyone").replace(ID, other)));
-    let [id, run] = ["node_id", "run_id"].map(|name| node.connect().info(name));
-    conn.expect("*3\r\n*10\r\n$1\r\n2\r\n$7\r\nkvstore\r\n");
-    conn.expect(format!("$16\r\n{id}\r\n$16\r\n{run}\r\n$4\r\ndisk\r\n"));
-    let (length, clock) = (conn.read_line(), conn.read_line());
-    assert!(length == format!("${}", clock.len()) && clock.parse::<u64>().is_ok(), "{clock}");
-    let address = node.address();
-    conn.expect(format!("${}\r\n{address}\r\n$8\r\neventual\r\n$1\r\n-\r\n", address.len()));
-    conn.expect(format!("$16\r\n{other}\r\n*0\r\n*0\r\n"));
+    assert_like(connection.query("PEER MEET 1"), "-ERR PEER HELLO: protocol version '1' …");
+    assert_eq!(replication_number(&a, "peers_refused"), 4);
+
+    // The node that was refused is accepted once it sends a valid HELLO.
+    let valid_fields = format_hello_fields(NOWHERE, "anyone").replace(FAKE_PEER_ID, OTHER_ID);
+    connection.send(encode_hello(&valid_fields));
+    expect_hello_reply(&mut connection, &a, OTHER_ID);
 }
 
+/// A dials back whatever address a HELLO advertises. Without this check, any local client could
+/// make A send its data to another machine.
 #[test]
 fn without_a_password_no_client_makes_a_node_connect_to_other_machines() {
-    let node = Node::memory().start();
-    let refusal = query(&node, &format!("PEER HELLO {}", introduction("192.0.2.1:1", "anyone")));
-    assert!(refusal.contains("'192.0.2.1:1'") && refusal.contains("--insecure"), "{refusal}");
-    assert_eq!(query(&node, "PEERS"), "");
+    let a = Node::memory().start();
+
+    // This address is reserved for documentation, so no real machine has it.
+    let fields = format_hello_fields("192.0.2.1:1", "anyone");
+    let refusal = query(&a, &format!("PEER HELLO {fields}"));
+
+    assert_has(&refusal, "'192.0.2.1:1'");
+    assert_has(&refusal, "--insecure");
+    assert_eq!(query(&a, "PEERS"), "");
 }
 
+/// Before `AUTH`, A rejects a request with more than ten arguments outright, and a valid HELLO has
+/// twelve. If A counted only the shorter ones as refused peers, its operator would not learn that a
+/// node is trying to join without the password.
 #[test]
 fn a_hello_of_any_length_without_the_password_is_refused_and_counted() {
-    let server = Server::with_password(PASSWORD, &[]);
-    for words in 0..20 {
-        server
-            .connect()
-            .assert_reply(hello(&"x ".repeat(words)), "-NOAUTH Authentication required.\r\n");
+    // One for each number of fields, to well beyond that limit.
+    const HELLOS: usize = 20;
+
+    let a = Server::with_password(PASSWORD, &[]);
+
+    for field_count in 0..HELLOS {
+        let hello = encode_hello(&"x ".repeat(field_count));
+        a.connect().assert_reply(hello, "-NOAUTH Authentication required.\r\n");
     }
-    server.connect().check(&format!("AUTH '{PASSWORD}'; INFO -> +OK; …peers_refused:20\\r\\n…"));
+
+    let info = format!("…peers_refused:{HELLOS}\\r\\n…");
+    a.connect().check(&format!("AUTH '{PASSWORD}'; INFO -> +OK; {info}"));
 }
 
+/// A durable node takes a few seconds to become ready, so these checks share one.
 #[test]
-fn peer_commands_need_a_hello_and_valid_arguments() {
-    let node = Node::disk().start();
-    wait_until_ready(&node);
-    for command in [encode_pipeline("PEER DIGESTS"), merge(b"")] {
-        node.connect().assert_reply(command, "-ERR say PEER HELLO first\r\n");
+fn peer_commands_need_a_current_handshake_and_valid_arguments() {
+    // One digest of eight bytes for each of the 1,024 shards.
+    const DIGEST_BYTES: usize = 8 * 1_024;
+
+    let a = Node::disk().start();
+    wait_until_ready(&a);
+
+    // Without a handshake, A would merge records from a node that it does not know as a member.
+    for request in [encode_pipeline("PEER DIGESTS"), encode_merge(b"")] {
+        a.connect().assert_reply(request, "-ERR say PEER HELLO first\r\n");
     }
-    let mut conn = connect_as_peer(&node, NOWHERE);
-    conn.assert_reply(
-        encode_pipeline("PEER DIGESTS"),
-        format!("$8192\r\n{}\r\n", "\0".repeat(8_192)),
-    );
-    conn.check("PEER DIGESTS 1024; PEER VERSIONS 0 0 -> -ERR not a number from 0 to 1023; ''");
-    conn.assert_reply(merge(b"nonsense"), "-ERR record: shorter than its header\r\n");
-    // A newer connection of the same node: the older one is closed.
-    let mut newer = connect_as_peer(&node, NOWHERE);
-    assert_eq!(conn.read_to_end(), b"");
-    newer.assert_reply(merge(b""), "*2\r\n:0\r\n:0\r\n");
-    // One record from tomorrow, and the batch is refused.
-    let records = [record("late", b"v", 86_400_000), record("good", b"v", 0)].concat();
-    newer.assert_reply(merge(&records), "-ERR replication rejected: some writes have timestamps");
-    assert_eq!((get(&node, "good"), get(&node, "late")), (None, None));
-    assert_eq!(replication_number(&node, "records_refused_clock_skew"), 1);
-    node.wait_for_log(
-        "refused the peer 'localhost:1': replication rejected: some writes have timestamps",
-    );
+
+    // After the handshake, A answers. Its store is empty, so all its digests are zero.
+    let mut connection = connect_as_peer(&a, NOWHERE);
+    let empty_digests = format!("${DIGEST_BYTES}\r\n{}\r\n", "\0".repeat(DIGEST_BYTES));
+    connection.assert_reply(encode_pipeline("PEER DIGESTS"), empty_digests);
+
+    // A shard that does not exist and a malformed record are errors.
+    connection
+        .check("PEER DIGESTS 1024; PEER VERSIONS 0 0 -> -ERR not a number from 0 to 1023; ''");
+    connection.assert_reply(encode_merge(b"nonsense"), "-ERR record: shorter than its header\r\n");
+
+    // When B dials again, A closes the older connection. Otherwise a batch that was delayed on it
+    // could bring back a key whose tombstone has since been dropped.
+    let mut newer_connection = connect_as_peer(&a, NOWHERE);
+    assert_eq!(connection.read_to_end(), b"");
+    newer_connection.assert_reply(encode_merge(b""), "*2\r\n:0\r\n:0\r\n");
+
+    // A record with tomorrow's date is refused, and so is the rest of its batch.
+    let mut batch = encode_record("late", b"v", DAY_MS as i64);
+    batch.extend(encode_record("good", b"v", 0));
+    let reason = "replication rejected: some writes have timestamps";
+    newer_connection.assert_reply(encode_merge(&batch), format!("-ERR {reason}"));
+    assert_eq!(get(&a, "late"), None);
+    assert_eq!(get(&a, "good"), None);
+    assert_eq!(replication_number(&a, "records_refused_clock_skew"), 1);
+    a.wait_for_log(&format!("refused the peer '{NOWHERE}': {reason}"));
 }
 
-/// A peer updates the expiry of a value that this node does not have.
+/// When only the expiry of a long value changes, B sends an *expiry update* without the value. If A
+/// lacks the value and did not say so, B would believe that A has the key.
 #[test]
 fn a_node_reports_the_values_that_it_is_missing() {
-    let (node, store) = (Node::memory().start(), KeyValueStore::new());
-    let (end, value) = (cluster_time_ms() + 1_000_000, vec![b'v'; 5_000]);
-    let [mut whole, mut update] = [Vec::new(), Vec::new()];
-    let record = |time, expiry_ms| {
-        let version = Version { time, origin: 1 };
-        Record { version, key: b"session", value: Some(&value), expiry_ms }
-    };
-    record(1, None).encode(&mut whole);
-    store.merge(&record(2, Some(end)), |_| 0);
-    assert!(store.copy_expiry_update(b"session", &mut update) && update.len() < 100);
-    let mut conn = connect_as_peer(&node, NOWHERE);
-    let lacks_it = "*3\r\n:0\r\n:0\r\n$7\r\nsession\r\n";
-    for (records, reply) in [(&update, lacks_it), (&whole, ONE_MERGED), (&update, ONE_MERGED)] {
-        conn.assert_reply(merge(records), reply);
-    }
-    node.connect().check(&format!("PEXPIRETIME session; STRLEN session -> :{end}; :5000"));
-    let parsed =
-        PeerRequest::Merge(update).decode_reply(Response::read(&mut lacks_it.as_bytes()).unwrap());
-    assert_eq!(
-        parsed.unwrap(),
-        PeerReply::Merged { merged: 0, missing_values: vec![b"session".into()] }
-    );
+    const VALUE_BYTES: usize = 5_000;
+    // No record was merged, and the value of `session` is missing.
+    const VALUE_IS_MISSING: &str = "*3\r\n:0\r\n:0\r\n$7\r\nsession\r\n";
+
+    let a = Node::memory().start();
+    let value = vec![b'v'; VALUE_BYTES];
+    let expiry_ms = cluster_time_ms() + 1_000_000;
+
+    // B has first written the value, and then given it an expiry.
+    let version = Version { time: 1, origin: 1 };
+    let original = Record { version, key: b"session", value: Some(&value), expiry_ms: None };
+    let mut full_record = Vec::new();
+    original.encode(&mut full_record);
+    let version = Version { time: 2, origin: 1 };
+    let update = encode_expiry_update(&Record { version, expiry_ms: Some(expiry_ms), ..original });
+    assert!(update.len() < 100, "the update has {} bytes, so it includes the value", update.len());
+
+    // A can apply the update only once it has the value.
+    let mut connection = connect_as_peer(&a, NOWHERE);
+    connection.assert_reply(encode_merge(&update), VALUE_IS_MISSING);
+    connection.assert_reply(encode_merge(&full_record), ONE_MERGED);
+    connection.assert_reply(encode_merge(&update), ONE_MERGED);
+    a.connect()
+        .check(&format!("PEXPIRETIME session; STRLEN session -> :{expiry_ms}; :{VALUE_BYTES}"));
+
+    // A real sender understands A's first reply.
+    let response = Response::read(&mut VALUE_IS_MISSING.as_bytes()).expect("the reply is RESP");
+    let reply = PeerRequest::Merge(update).decode_reply(response).expect("decode the reply");
+    assert_eq!(reply, PeerReply::Merged { merged: 0, missing_values: vec![b"session".into()] });
 }
 
+/// While a large batch trickles in, A tells B how many bytes have arrived, or B would take A for
+/// dead. An ordinary client must not get these lines, because it would mistake one for its reply.
 #[test]
 fn only_peers_get_progress_reports_during_a_large_request() {
-    const PART: usize = 200 * 1024;
-    let (node, value) = (Node::memory().start(), vec![b'v'; 300 * 1024]);
-    let (batch, set) = (merge(&record("batch", &value, 0)), resp(&[b"SET", b"k", &value]));
-    let (mut peer, mut other) = (connect_as_peer(&node, NOWHERE), node.connect());
-    peer.send(&batch[..PART]);
-    other.send(&set[..PART]);
-    // Also while no more arrives.
-    let [first, second] =
-        [(); 2].map(|()| peer.read_line()[1..].parse::<usize>().expect("a number"));
-    assert!(first <= second && (190 * 1024..=PART).contains(&second), "{first} {second}");
-    other.assert_reply(&set[PART..], "+OK\r\n");
-    peer.send(&batch[PART..]);
+    const VALUE_BYTES: usize = 300 * 1_024;
+    const FIRST_PART_BYTES: usize = 200 * 1_024;
+    // The report need not be exact, but must cover nearly all that was sent.
+    const REPORTED_BYTES_MIN: usize = 190 * 1_024;
+
+    let a = Node::memory().start();
+    let value = vec![b'v'; VALUE_BYTES];
+    let merge = encode_merge(&encode_record("batch", &value, 0));
+    let set = encode_request(&[b"SET", b"k", &value]);
+    let mut peer = connect_as_peer(&a, NOWHERE);
+    let mut client = a.connect();
+
+    peer.send(&merge[..FIRST_PART_BYTES]);
+    client.send(&set[..FIRST_PART_BYTES]);
+
+    // The peer keeps getting reports, even while no more bytes arrive.
+    let first_report = read_progress_report(&mut peer);
+    let second_report = read_progress_report(&mut peer);
+    assert!(first_report <= second_report, "{first_report} bytes, and then {second_report}");
+    assert!((REPORTED_BYTES_MIN..=FIRST_PART_BYTES).contains(&second_report), "{second_report}");
+
+    // The client has waited just as long, but the first thing that it receives is its reply.
+    client.assert_reply(&set[FIRST_PART_BYTES..], "+OK\r\n");
+    peer.send(&merge[FIRST_PART_BYTES..]);
     peer.read_until(ONE_MERGED.as_bytes());
 }
 
+/// B concludes from A's digests that it need not send a record, so A must not lose that record in a
+/// crash, and fsyncs before it replies. But B sends many requests at once, and one fsync for each
+/// would make anti-entropy very slow on a busy node.
 #[test]
 fn all_digest_requests_of_an_exchange_share_one_fsync() {
-    let node = Node::disk().with(&["--fsync=never"]).start();
-    let mut conn = connect_as_peer(&node, NOWHERE);
-    let fsyncs = || node.connect().info_number("persistence log_fsyncs");
-    let mut cost = |questions: String| {
-        let before = fsyncs();
-        conn.send(encode_pipeline(&format!("{questions}PEER DIGESTS; ECHO end")));
-        conn.read_until(b"$3\r\nend\r\n");
-        fsyncs() - before
-    };
-    let about =
-        |shard| format!("SET key{shard} v; PEER DIGESTS {shard}; PEER VERSIONS {shard} 0; ");
-    let first = cost((0..64).map(about).collect());
-    assert!((1..=3).contains(&first), "{first} fsyncs, though the bytes may arrive in pieces");
-    assert_eq!(cost(String::new()), 0, "what is on the disk costs nothing");
+    // As many shards as a link asks about in one exchange.
+    const SHARDS_PER_EXCHANGE: usize = 64;
+    // One would be enough, but the requests may arrive in several pieces.
+    const FSYNCS_MAX: u64 = 3;
+
+    // With this option, the writes themselves cause no fsync.
+    let a = Node::disk().with(&["--fsync=never"]).start();
+    let mut connection = connect_as_peer(&a, NOWHERE);
+
+    let mut requests = String::new();
+    for shard in 0..SHARDS_PER_EXCHANGE {
+        requests += &format!("SET key{shard} v; PEER DIGESTS {shard}; PEER VERSIONS {shard} 0; ");
+    }
+    requests += "PEER DIGESTS";
+    let fsyncs = count_fsyncs_for(&a, &mut connection, &requests);
+    assert!((1..=FSYNCS_MAX).contains(&fsyncs), "{fsyncs} fsyncs");
+
+    // Everything is on disk now, so another request needs no fsync.
+    let fsyncs = count_fsyncs_for(&a, &mut connection, "PEER DIGESTS");
+    assert_eq!(fsyncs, 0);
 }
 
-/// Keys of the longest size that all fall into bucket 7 of shard 5.
-fn keys_of_one_bucket(count: usize) -> Vec<Vec<u8>> {
-    let start = vec![b'x'; KEY_BYTES_MAX - 4];
-    let before = key_hash(&start);
-    // Goes on with `key_hash`, which would take too long for each whole key.
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let fits = |hash: u64| (shard_of(hash), bucket_of(hash)) == (5 % SHARDS, 7);
-    let ends =
-        (0..u32::MAX).map(u32::to_le_bytes).filter(|end| fits(end.iter().fold(before, step)));
-    ends.take(count).map(|end| [&start[..], &end].concat()).collect()
-}
-
+/// Anti-entropy lists the keys of each bucket that differs, and a client can choose keys that all
+/// fall into one bucket. So the list comes in pages of bounded size. If a link compared only the
+/// first page, changes to the other keys would never reach B.
 #[test]
 fn a_bucket_with_a_long_list_is_compared_in_parts() {
-    let [first, second] = start_in_memory(&[FAULT_INJECTION]);
-    let (keys, mut writer, mut reader) = (keys_of_one_bucket(40), client(&first), client(&second));
-    keys.iter().for_each(|key| writer.put(key, "old").unwrap());
-    wait_for_reply(&second, "DBSIZE", keys.len());
-    // As it is on the wire: the first part, and the key to go on after.
-    let mut conn = connect_as_peer(&first, NOWHERE);
-    conn.assert_reply(encode_pipeline("PEER VERSIONS 5 7"), "*2\r\n");
-    let length: usize = conn.read_line()[1..].parse().expect("a length");
-    assert!(length <= MIB && length > 15 * KEY_BYTES_MAX, "{length}");
-    drop(conn);
-    first.set_partitioned(true);
-    wait_for_peer_state(&first, second.port, "partitioned");
-    let changed = [&keys[0], &keys[20], &keys[39]];
-    changed.iter().for_each(|key| writer.put(key, "new").unwrap());
-    first.set_partitioned(false);
-    for key in changed {
-        wait_until("the new value arrives", || reader.get(key).unwrap() == Some(b"new".into()));
+    const SHARD: usize = 5;
+    const BUCKET: usize = 7;
+    // With 64 KiB each, 15 of these keys and their versions fill the first page of 1 MiB.
+    const KEYS: usize = 40;
+    const KEYS_ON_FIRST_PAGE: usize = 15;
+
+    let [a, b] = start_in_memory(&[FAULT_INJECTION]);
+    let keys = find_longest_keys_in_bucket(SHARD, BUCKET, KEYS);
+    let mut client_of_a = client(&a);
+    let mut client_of_b = client(&b);
+    for key in &keys {
+        client_of_a.put(key, "old").unwrap();
     }
-    wait_for_peer_state(&first, second.port, "live");
-}
+    wait_for_reply(&b, "DBSIZE", KEYS);
 
-/// A record of the key `k`, older than the next write. The clocks of two processes differ by some
-/// milliseconds.
-fn old_value() -> Vec<u8> {
-    record("k", b"old", -100)
-}
+    // The reply has two elements: the first page, and the key after which the next page starts.
+    let mut connection = connect_as_peer(&a, NOWHERE);
+    connection.assert_reply(encode_pipeline(&format!("PEER VERSIONS {SHARD} {BUCKET}")), "*2\r\n");
+    let header = connection.read_line();
+    let page_bytes: usize = header.trim_start_matches('$').parse().expect("the page has a length");
+    assert!(page_bytes <= MIB, "{page_bytes}");
+    assert!(page_bytes > KEYS_ON_FIRST_PAGE * KEY_BYTES_MAX, "{page_bytes}");
+    drop(connection);
 
-#[test]
-fn a_peer_that_was_never_dialed_back_cannot_resurrect_a_deleted_key() {
-    let (mut node, old) = (Node::disk().with(&["--fsync=always"]).start(), old_value());
-    push(&node, &old);
-    assert_eq!(query(&node, "GET k"), "old");
-    assert_ok(&node, "DELETE k");
-    node.restart();
-    assert_eq!(replication_number(&node, "tombstones"), 1);
-    // Its id is known before it comes back.
-    assert_has(query(&node, "PEERS"), &format!("id={ID}"));
-    push(&node, &old);
-
-    // The node is still catching up with that peer, and would refuse a `GET` of a missing key.
-    assert_eq!(replication_number(&node, "tombstones"), 1);
-    assert_eq!(query(&node, "INFO keyspace").matches("keys=").count(), 0);
-}
-
-#[test]
-fn a_peer_that_joins_later_cannot_resurrect_a_key_deleted_just_after_startup() {
-    let (node, old) = (Node::memory().start(), old_value());
-    assert_ok(&node, "DELETE k");
-    push(&node, &old);
-    assert_eq!(get(&node, "k"), None);
-}
-
-#[test]
-fn a_node_with_members_keeps_tombstones_before_it_has_links() {
-    let mut node = Node::disk().start();
-    push(&node, &old_value());
-    node.kill();
-    let opened = open_node(&node.directory(), Configuration::default());
-    assert!(!opened.serving.is_open(), "clients wait for the links");
-    opened.serving.open();
-    let deleted = opened.execute(&Operation::delete(b"k"), &mut ConnectionState::default());
-    assert_eq!(deleted.expect("it is writable"), OpResult::Integer(1));
-    assert_eq!(opened.size().tombstones, 1);
-}
-
-#[test]
-fn an_endless_reply_to_a_hello_is_aborted() {
-    let port = answering(|stream| {
-        stream.write_all(b"*1000000000\r\n")?;
-        loop {
-            stream.write_all(&b"*0\r\n".repeat(65_536))?;
-        }
-    });
-    let node = Node::memory().start();
-    let before = resident_bytes(node.pid());
-    connect_as_peer(&node, &format!("localhost:{port}"));
-    wait_for_peer_row(&node, port, "longer reply");
-    let after = resident_bytes(node.pid());
-    assert!(after < before + (32 << 20), "{before} bytes before, {after} after");
-}
-
-#[test]
-fn a_reply_with_too_many_bans_is_refused_and_not_stored() {
-    let bans = Vec::from_iter((0..10_001).map(|id| format!("{id:016x}"))).join(" ");
-    let [words, bans] = [introduction(NOWHERE, "anyone"), bans].map(|list| encode_pipeline(&list));
-    let answer = [b"*3\r\n", &words[..], b"*0\r\n", &bans].concat();
-    let (port, node) = (answering(move |stream| stream.write_all(&answer)), Node::disk().start());
-    connect_as_peer(&node, &format!("localhost:{port}"));
-    wait_for_peer_row(&node, port, "10001 bans");
-    let file = fs::read_to_string(node.directory().join("node")).unwrap();
-    assert!(!file.contains("banned") && file.contains(ID), "{file}");
-}
-
-#[test]
-fn a_redis_server_mistaken_for_a_peer_is_logged_once() {
-    let (called, calls) = std::sync::mpsc::channel();
-    let port = answering(move |stream| {
-        // Redis repeats what it was sent, and that has the time.
-        let words = format!("'HELLO' '2' 'kvstore' '{}'", cluster_time_ms());
-        write!(stream, "-ERR unknown command 'PEER', with args beginning with: {words} \r\n")?;
-        called.send(()).map_err(io::Error::other)
-    });
-    let node = Node::memory().peer(port).start();
-    (0..4).for_each(|_| calls.recv_timeout(WAIT_TIMEOUT).expect("it calls again"));
-    node.wait_for_log("is not a kvstore node");
-    assert_eq!(node.log().matches(" refused: ").count(), 1, "{}", node.log());
-}
-
-#[test]
-fn an_unresponsive_or_trickling_peer_blocks_no_client() {
-    let silent = answering(|_| Ok(()));
-    let trickling = answering(|stream| {
-        stream.write_all(b"$600000\r\n")?;
-        loop {
-            stream.write_all(b"x")?;
-            thread::sleep(Duration::from_millis(20));
-        }
-    });
-    let (started_at, node) = (Instant::now(), Node::memory().peer(silent).peer(trickling).start());
-    // Seeds get at most a second before the server serves; a slow machine some more.
-    assert_within(5, started_at);
-    put_keys(&node, 2_000, 1);
-    wait_for_value(&Node::memory().peer(node.port).start(), "key1999", Some("v"));
-    for port in [silent, trickling] {
-        wait_for_peer_state(&node, port, "connecting");
-        let reason = "is not reachable yet; retrying: no response for";
-        node.wait_for_log(&format!("localhost:{port} {reason}"));
+    // Change some keys during a partition. The next connection starts with anti-entropy.
+    a.set_partitioned(true);
+    wait_for_peer_state(&a, b.port, "partitioned");
+    let changed_keys = [&keys[0], &keys[KEYS / 2], &keys[KEYS - 1]];
+    for key in changed_keys {
+        client_of_a.put(key, "new").unwrap();
     }
-    // Also what failed has travelled, and is counted.
-    assert!(!peer_row(&node, trickling).expect("a row").contains("received_bytes=0 "));
+    a.set_partitioned(false);
+
+    for key in changed_keys {
+        wait_until("B has the new value", || client_of_b.get(key).unwrap() == Some(b"new".into()));
+    }
+    wait_for_peer_state(&a, b.port, "live");
+}
+
+/// Asserts that the next bytes are the reply with which the durable `node` accepts the HELLO of
+/// `dialer_id`, and that the reply lists no members and no bans.
+#[track_caller]
+fn expect_hello_reply(connection: &mut RawConnection, node: &Node, dialer_id: &str) {
+    let node_id = node.connect().info("node_id");
+    let run_id = node.connect().info("run_id");
+    let address = node.address();
+
+    // The protocol version, the cluster name, the two ids, and the kind of storage.
+    connection.expect("*3\r\n*10\r\n$1\r\n2\r\n$7\r\nkvstore\r\n");
+    connection.expect(format!("$16\r\n{node_id}\r\n$16\r\n{run_id}\r\n$4\r\ndisk\r\n"));
+
+    // The node's newest timestamp, which may be any number.
+    let header = connection.read_line();
+    let timestamp = connection.read_line();
+    assert_eq!(header, format!("${}", timestamp.len()));
+    assert!(timestamp.parse::<u64>().is_ok(), "{timestamp}");
+
+    // The address, the mode, no cluster id, and the recipient. Then come the two empty lists.
+    connection.expect(format!("${}\r\n{address}\r\n$8\r\neventual\r\n$1\r\n-\r\n", address.len()));
+    connection.expect(format!("$16\r\n{dialer_id}\r\n*0\r\n*0\r\n"));
+}
+
+/// Encodes the expiry update that a node with this record would send.
+fn encode_expiry_update(record: &Record) -> Vec<u8> {
+    // This store has no log, so every log position is 0.
+    let store = KeyValueStore::new();
+    store.merge(record, |_| 0);
+
+    let mut update = Vec::new();
+    let is_encoded = store.copy_expiry_update(record.key, &mut update);
+    assert!(is_encoded, "the value is too short for an expiry update");
+    update
+}
+
+/// Reads a progress report such as `+1024`, and returns its number of bytes.
+fn read_progress_report(connection: &mut RawConnection) -> usize {
+    let line = connection.read_line();
+    line.trim_start_matches('+').parse().expect("the report is a number")
+}
+
+/// Sends `requests` in one write, and returns how many fsyncs `server` does until it has replied.
+fn count_fsyncs_for(server: &Server, connection: &mut RawConnection, requests: &str) -> u64 {
+    let fsyncs_before = server.connect().info_number("persistence log_fsyncs");
+
+    connection.send(encode_pipeline(&format!("{requests}; ECHO end")));
+    connection.read_until(b"$3\r\nend\r\n");
+
+    server.connect().info_number("persistence log_fsyncs") - fsyncs_before
+}
+
+/// Returns `count` keys of the maximum length that all fall into this bucket of this shard.
+fn find_longest_keys_in_bucket(shard: usize, bucket: usize, count: usize) -> Vec<Vec<u8>> {
+    const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+    // Hashing each candidate in full would take too long. So the keys share a prefix, and the loop
+    // continues `key_hash`, which is FNV-1a, over their last four bytes.
+    let prefix = vec![b'x'; KEY_BYTES_MAX - size_of::<u32>()];
+    let prefix_hash = key_hash(&prefix);
+
+    let mut keys = Vec::new();
+    let mut candidate: u32 = 0;
+    while keys.len() < count {
+        let suffix = candidate.to_le_bytes();
+        let mut hash = prefix_hash;
+        for byte in suffix {
+            hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+        }
+
+        if shard_of(hash) == shard && bucket_of(hash) == bucket {
+            keys.push([prefix.as_slice(), &suffix].concat());
+        }
+        candidate += 1;
+    }
+    keys
 }

@@ -1,139 +1,293 @@
-//! Tombstone collection: deleted and expired values free their memory. A replicated cache never has
-//! to refuse a write, and each node's memory shrinks to the size of its live values.
+//! A deleted key stays deleted, and its memory is freed in the end.
+//!
+//! A client deletes a key on A while B still has the value. If A simply removed the key, B's value
+//! would look like a write that A has missed. So A keeps a *tombstone*, which wins over the older
+//! value. An expired value leaves a tombstone too.
+//!
+//! Tombstones take memory, so they are dropped once no member can send an older value. The first
+//! tests check that this does not happen too early, and the others that it does happen.
 
-use crate::common::*;
-use kvstore::store::record::HEADER_BYTES;
 use std::ops::Range;
+use std::thread;
+use std::time::{Duration, Instant};
 
-/// The size of the record that [`put`] makes.
+use kvstore::command::operation::{OpResult, Operation};
+use kvstore::config::Configuration;
+use kvstore::node::ConnectionState;
+use kvstore::store::record::HEADER_BYTES;
+
+use super::fake_peer::{FAKE_PEER_ID, encode_record, send_record};
+use crate::common::{
+    MIB, Node, Server, assert_has, assert_ok, assert_within, encode_pipeline, free_port, get,
+    open_node, put_all, query, replicate, replication_number, start_in_memory, start_linked,
+    test_cases, wait_for_field, wait_for_text, wait_until, wait_until_linked, wait_until_ready,
+};
+
+/// The size of a record that [`put_numbered_keys`] writes: seven digits, and a value of one byte.
 const RECORD_BYTES: usize = HEADER_BYTES + 7 + 1;
 
-/// Puts a value of one byte for each of these keys.
-fn put(server: &Server, keys: Range<usize>) {
-    put_all(server, keys.map(|key| format!("{key:07} v")));
+/// A has just started and knows no peer, but B may be about to dial it. If A concluded that a node
+/// without peers needs no tombstones, B's old value would bring the key back.
+#[test]
+fn a_peer_that_joins_later_cannot_resurrect_a_key_deleted_just_after_startup() {
+    let a = Node::memory().start();
+    let old_record = encode_old_record();
+
+    assert_ok(&a, "DELETE k");
+    send_record(&a, &old_record);
+
+    assert_eq!(get(&a, "k"), None);
 }
 
-/// Writes so many values that live for a second, at most `rate` a second. None may be refused.
-fn put_short_lived(server: &Server, count: u32, rate: u32) {
-    const PIPELINE: u32 = 64;
-    let (mut conn, started_at) = (server.connect(), Instant::now());
-    for first in (0..count).step_by(PIPELINE as usize) {
-        let set = |key| encode_pipeline(&format!("SET {key:07} 12345678 PX 1000"));
-        let requests = Vec::from_iter((first..first + PIPELINE).flat_map(set));
-        conn.assert_reply(requests, "+OK\r\n".repeat(PIPELINE as usize));
-        thread::sleep((Duration::from_secs(1) * first / rate).saturating_sub(started_at.elapsed()));
-    }
+/// B can dial A, but A has never been able to dial B. If A did not count B as a member, or forgot
+/// it in a restart, A would drop the tombstone while B can still send the old value.
+#[test]
+fn a_peer_that_was_never_dialed_back_cannot_resurrect_a_deleted_key() {
+    let mut a = Node::disk().with(&["--fsync=always"]).start();
+    let old_record = encode_old_record();
+    send_record(&a, &old_record);
+    assert_eq!(query(&a, "GET k"), "old");
+
+    // After a restart, A has the tombstone, and knows B before B has dialed again.
+    assert_ok(&a, "DELETE k");
+    a.restart();
+    assert_eq!(replication_number(&a, "tombstones"), 1);
+    assert_has(query(&a, "PEERS"), &format!("id={FAKE_PEER_ID}"));
+
+    send_record(&a, &old_record);
+
+    // A is still catching up with B and would refuse a `GET` of a missing key, so count instead.
+    assert_eq!(replication_number(&a, "tombstones"), 1);
+    assert_eq!(query(&a, "INFO keyspace").matches("keys=").count(), 0);
 }
 
-/// Within half a minute, each node holds this many records of [`put`], and little more.
-#[track_caller]
-fn wait_until_small(nodes: &[Node], live: usize) {
-    let (started_at, allowed) = (Instant::now(), live * RECORD_BYTES * 11 / 10 + MIB);
-    for node in nodes {
-        wait_until(&format!("{} has {live} keys in at most {allowed} bytes", node.port), || {
-            let used = node.connect().info_number("memory used_memory") as usize;
-            query(node, "DBSIZE") == live.to_string() && used <= allowed
-        });
-    }
-    assert_within(30, started_at);
+/// A restarts, and its data directory lists B. Whether a delete leaves a tombstone must depend on
+/// that list. If it depended on A's links, which start later, an early delete would leave none.
+#[test]
+fn a_node_with_members_keeps_tombstones_before_it_has_links() {
+    let mut a = Node::disk().start();
+    send_record(&a, &encode_old_record());
+    a.kill();
+
+    // A node that is opened through the library has no links until a server starts them.
+    let reopened = open_node(&a.directory(), Configuration::default());
+    assert!(!reopened.serving.is_open(), "clients must wait until the links have started");
+    reopened.serving.open();
+    let result = reopened.execute(&Operation::delete(b"k"), &mut ConnectionState::default());
+
+    assert_eq!(result.expect("the node accepts the delete"), OpResult::Integer(1));
+    assert_eq!(reopened.size().tombstones, 1);
 }
 
-/// Writes 20,000 values a second to `N` nodes.
-fn use_as_cache<const N: usize>(memory_mib: usize, seconds: u32) {
-    let nodes = start_in_memory::<N>(&[&format!("--max-memory={}", memory_mib * MIB)]);
-    put_short_lived(&nodes[0], 20_000 * seconds, 20_000);
-    wait_until_small(&nodes, 0);
+/// A node at the seed address could have old values, so A keeps its tombstones for a grace period.
+/// If that period never ended, one mistyped `--peer` would make A's memory grow forever.
+#[test]
+fn tombstones_are_collected_even_if_a_seed_never_starts() {
+    const DELETED_KEYS: u64 = 4;
+
+    let a = Node::memory().peer(free_port()).with(&["--tombstone-grace=1"]).start();
+
+    // A delete leaves a tombstone even if A has no value. A slow test may find them gone already.
+    assert_eq!(query(&a, "DEL w x y z"), "0");
+    let kept = replication_number(&a, "tombstones");
+    let dropped = replication_number(&a, "tombstones_dropped");
+    assert!(kept + dropped >= DELETED_KEYS, "{kept} tombstones kept, {dropped} dropped");
+
+    wait_until("the tombstones are dropped", || {
+        replication_number(&a, "tombstones_dropped") >= DELETED_KEYS
+    });
+    assert_eq!(replication_number(&a, "tombstones"), 0);
 }
 
-/// Fills `N` nodes, deletes everything, and fills them again with other keys.
-fn fill_twice<const N: usize>(keys: usize) {
-    let nodes = start_in_memory::<N>(&[&format!("--max-memory={}", keys * RECORD_BYTES * 11 / 10)]);
-    put(&nodes[0], 0..keys);
-    assert_ok(&nodes[0], "FLUSHALL");
-    put(&nodes[0], keys..2 * keys);
-    wait_until_small(&nodes, keys);
+/// A client deletes keys on B. A and C receive the tombstones, and must drop them as well.
+#[test]
+#[ignore = "needs an optimized build"]
+fn deletes_free_memory_on_every_node_in_ci() {
+    const KEYS: usize = 50_000;
+    const DELETED_KEYS: usize = 25_000;
+
+    let nodes = start_in_memory(&[]);
+    let [a, b, _c] = &nodes;
+    put_numbered_keys(a, 0..KEYS);
+
+    let keys: String = (0..DELETED_KEYS).map(|key| format!(" {key:07}")).collect();
+    query(b, &format!("DEL{keys}"));
+
+    wait_until_memory_is_freed(&nodes, KEYS - DELETED_KEYS);
 }
 
 test_cases! {
     /// Six seconds of writes take 6 MiB, so this fails if their tombstones are kept.
     #[ignore = "needs an optimized build"]
-    a_cache_refuses_no_write_in_ci => use_as_cache::<2>(4, 6), use_as_cache::<3>(4, 6);
+    a_cache_refuses_no_write_in_ci =>
+        check_cache_refuses_no_write::<2>(4 * MIB, Duration::from_secs(6)),
+        check_cache_refuses_no_write::<3>(4 * MIB, Duration::from_secs(6));
+
     #[ignore = "takes 90 seconds"]
-    a_cache_refuses_no_write_for_longer => use_as_cache::<2>(20, 40), use_as_cache::<3>(20, 40);
-    #[ignore = "needs an optimized build"]
-    full_nodes_can_be_refilled_after_flushall_in_ci =>
-        fill_twice::<2>(50_000), fill_twice::<3>(50_000);
-    #[ignore = "writes a million values"]
-    large_full_nodes_can_be_refilled_after_flushall =>
-        fill_twice::<2>(300_000), fill_twice::<3>(300_000);
+    a_cache_refuses_no_write_for_longer =>
+        check_cache_refuses_no_write::<2>(20 * MIB, Duration::from_secs(40)),
+        check_cache_refuses_no_write::<3>(20 * MIB, Duration::from_secs(40));
 }
 
+/// Uses a cluster as a cache whose values live for a second. Few values are alive at any time, but
+/// each leaves a tombstone. If the nodes dropped those too slowly, they would reach `memory_bytes`
+/// and refuse writes.
+fn check_cache_refuses_no_write<const NODES: usize>(memory_bytes: usize, duration: Duration) {
+    const WRITES_PER_SECOND: u32 = 20_000;
+
+    let nodes = start_in_memory::<NODES>(&[&format!("--max-memory={memory_bytes}")]);
+
+    let count = WRITES_PER_SECOND * duration.as_secs() as u32;
+    put_short_lived_values(&nodes[0], count, WRITES_PER_SECOND);
+
+    wait_until_memory_is_freed(&nodes, 0);
+}
+
+test_cases! {
+    #[ignore = "needs an optimized build"]
+    full_nodes_can_be_refilled_after_flushall_in_ci =>
+        check_refill_after_flushall::<2>(50_000),
+        check_refill_after_flushall::<3>(50_000);
+
+    #[ignore = "writes a million values"]
+    large_full_nodes_can_be_refilled_after_flushall =>
+        check_refill_after_flushall::<2>(300_000),
+        check_refill_after_flushall::<3>(300_000);
+}
+
+/// Fills a cluster, deletes everything, and at once fills it again with other keys. `FLUSHALL`
+/// leaves a tombstone for each key, and those must not make the node refuse the new values.
+fn check_refill_after_flushall<const NODES: usize>(keys: usize) {
+    let memory_bytes = estimate_memory(keys);
+    let nodes = start_in_memory::<NODES>(&[&format!("--max-memory={memory_bytes}")]);
+    put_numbered_keys(&nodes[0], 0..keys);
+
+    assert_ok(&nodes[0], "FLUSHALL");
+    put_numbered_keys(&nodes[0], keys..2 * keys);
+
+    wait_until_memory_is_freed(&nodes, keys);
+}
+
+/// A and B do not drop a tombstone at the same instant. If anti-entropy copied it back to the node
+/// that was first, a large burst of tombstones would travel back and forth.
 #[test]
 #[ignore = "writes a million values"]
 fn a_large_burst_of_values_that_expire_frees_its_memory() {
-    let nodes = start_in_memory::<2>(&[]);
-    put_short_lived(&nodes[0], 1_000_000, u32::MAX);
-    wait_until_small(&nodes, 0);
-    let merged: u64 = nodes.iter().map(|node| replication_number(node, "records_merged")).sum();
-    assert!(merged < 1_100_000, "{merged} records came, so some came twice");
+    const VALUES: u32 = 1_000_000;
+    const UNLIMITED_RATE: u32 = u32::MAX;
+    // Each value once, and a margin of a tenth.
+    const MERGED_RECORDS_MAX: u64 = 1_100_000;
+
+    let nodes = start_in_memory(&[]);
+    let [a, b] = &nodes;
+
+    put_short_lived_values(a, VALUES, UNLIMITED_RATE);
+
+    wait_until_memory_is_freed(&nodes, 0);
+    let merged = replication_number(a, "records_merged") + replication_number(b, "records_merged");
+    assert!(merged < MERGED_RECORDS_MAX, "{merged} records were merged, so many were sent twice");
 }
 
-#[test]
-#[ignore = "needs an optimized build"]
-fn deletes_free_memory_on_every_node_in_ci() {
-    let nodes = start_in_memory::<3>(&[]);
-    put(&nodes[0], 0..50_000);
-    let keys: String = (0..25_000).map(|key| format!(" {key:07}")).collect();
-    query(&nodes[1], &format!("DEL{keys}"));
-    wait_until_small(&nodes, 25_000);
-}
-
+/// B is down, so A has to keep its tombstones, and in the end refuses new values. `FLUSHALL` leaves
+/// tombstones too, but if A refused it for that reason, the operator could not delete the data.
 #[test]
 #[ignore = "waits 20 seconds until a lost peer counts as holding tombstones"]
 fn flushall_works_while_tombstones_fill_the_memory_in_ci() {
-    let [first, mut second] = start_in_memory(&["--max-memory=1000"]);
-    replicate(&first, "SET name Dylan", &second);
-    wait_until_ready(&first);
+    let [a, mut b] = start_in_memory(&["--max-memory=1000"]);
+    replicate(&a, "SET name Dylan", &b);
+    wait_until_ready(&a);
 
-    // The second node never receives these tombstones, so the first has to keep them.
-    second.kill();
+    b.kill();
     let keys: String = (0..100).map(|number| format!(" key{number}")).collect();
-    assert_eq!(query(&first, &format!("DEL{keys}")), "0");
-    wait_for_text("tombstones of deleted keys", || query(&first, "SET name Dylan"));
+    assert_eq!(query(&a, &format!("DEL{keys}")), "0");
+    wait_for_text("tombstones of deleted keys", || query(&a, "SET name Dylan"));
 
-    assert_ok(&first, "FLUSHALL");
-    assert_eq!(query(&first, "DBSIZE"), "0");
+    assert_ok(&a, "FLUSHALL");
+    assert_eq!(query(&a, "DBSIZE"), "0");
 }
 
-#[test]
-fn tombstones_are_collected_even_if_a_seed_never_starts() {
-    let node = Node::memory().peer(free_port()).with(&["--tombstone-grace=1"]).start();
-    assert_eq!(query(&node, "DEL a b c d"), "0");
-    assert!(
-        replication_number(&node, "tombstones") + replication_number(&node, "tombstones_dropped")
-            >= 4
-    );
-    wait_until("they are dropped", || replication_number(&node, "tombstones_dropped") >= 4);
-    assert_eq!(replication_number(&node, "tombstones"), 0);
-}
-
+/// Dropping a tombstone is not logged, so B gets its old tombstones back when it replays its log.
+/// Unless B drops them again first, anti-entropy sends them all to A.
 #[test]
 #[ignore = "needs an optimized build"]
 fn a_restarted_node_does_not_exchange_collected_tombstones_in_ci() {
-    let mut nodes = start_linked([Node::memory(), Node::disk()]);
-    let travelled = |node: &Node| {
-        replication_number(node, "sent_bytes") + replication_number(node, "received_bytes")
-    };
-    put(&nodes[0], 0..50_000);
-    assert_ok(&nodes[0], "FLUSHALL");
-    nodes.iter().for_each(|node| wait_for_field(node, "tombstones", "0"));
-    nodes[1].stop();
-    let before = travelled(&nodes[0]);
-    nodes[1].restart();
-    wait_until_linked(&nodes);
-    nodes.iter().for_each(|node| wait_for_field(node, "tombstones", "0"));
-    // The digests of all buckets may travel in both directions: 1.1 MB. With the deletes, it would
-    // be 3 MB at least.
-    let bytes = [travelled(&nodes[0]) - before, travelled(&nodes[1])];
-    assert!(bytes.iter().all(|bytes| *bytes < 1_500_000), "{bytes:?}");
+    const KEYS: usize = 50_000;
+    // The digests of all buckets may travel in both directions, which takes 1.1 MB. With the
+    // tombstones, the traffic would be at least 3 MB.
+    const TRAFFIC_BYTES_MAX: u64 = 1_500_000;
+
+    let [a, mut b] = start_linked([Node::memory(), Node::disk()]);
+    put_numbered_keys(&a, 0..KEYS);
+    assert_ok(&a, "FLUSHALL");
+    wait_for_field(&a, "tombstones", "0");
+    wait_for_field(&b, "tombstones", "0");
+
+    b.stop();
+    let traffic_of_a_before = count_traffic_bytes(&a);
+    b.restart();
+    wait_until_linked([&a, &b]);
+    wait_for_field(&a, "tombstones", "0");
+    wait_for_field(&b, "tombstones", "0");
+
+    let traffic_of_a = count_traffic_bytes(&a) - traffic_of_a_before;
+    let traffic_of_b = count_traffic_bytes(&b);
+    assert!(traffic_of_a < TRAFFIC_BYTES_MAX, "A has exchanged {traffic_of_a} bytes");
+    assert!(traffic_of_b < TRAFFIC_BYTES_MAX, "B has exchanged {traffic_of_b} bytes");
+}
+
+/// Encodes the record `k = old`, with a timestamp that is older than that of the next write.
+fn encode_old_record() -> Vec<u8> {
+    // The clocks of two processes can differ by a few milliseconds.
+    const AGE_MS: i64 = 100;
+
+    encode_record("k", b"old", -AGE_MS)
+}
+
+/// Stores a value of one byte for each number in `keys`.
+fn put_numbered_keys(server: &Server, keys: Range<usize>) {
+    put_all(server, keys.map(|key| format!("{key:07} v")));
+}
+
+/// Stores `count` values that expire after a second, and asserts that none is refused.
+fn put_short_lived_values(server: &Server, count: u32, writes_per_second_max: u32) {
+    const PIPELINE_LEN: u32 = 64;
+
+    let mut connection = server.connect();
+    let started_at = Instant::now();
+    for first_key in (0..count).step_by(PIPELINE_LEN as usize) {
+        let mut requests = Vec::new();
+        for key in first_key..first_key + PIPELINE_LEN {
+            requests.extend(encode_pipeline(&format!("SET {key:07} 12345678 PX 1000")));
+        }
+        connection.assert_reply(requests, "+OK\r\n".repeat(PIPELINE_LEN as usize));
+
+        let scheduled = Duration::from_secs(1) * first_key / writes_per_second_max;
+        thread::sleep(scheduled.saturating_sub(started_at.elapsed()));
+    }
+}
+
+/// Returns the bytes that so many keys of [`put_numbered_keys`] need, with a margin of a tenth.
+fn estimate_memory(keys: usize) -> usize {
+    keys * RECORD_BYTES * 11 / 10
+}
+
+/// Waits until each node has `live_keys` keys of [`put_numbered_keys`], and uses little more memory
+/// than they need. Asserts that this takes less than half a minute.
+#[track_caller]
+fn wait_until_memory_is_freed(nodes: &[Node], live_keys: usize) {
+    let bytes_max = estimate_memory(live_keys) + MIB;
+
+    let started_at = Instant::now();
+    for node in nodes {
+        wait_until(&format!("{} has {live_keys} keys in {bytes_max} bytes", node.port), || {
+            let used_bytes = node.connect().info_number("memory used_memory") as usize;
+            query(node, "DBSIZE") == live_keys.to_string() && used_bytes <= bytes_max
+        });
+    }
+    assert_within(30, started_at);
+}
+
+/// Returns the bytes that the server's links have sent and received since it started.
+fn count_traffic_bytes(server: &Server) -> u64 {
+    replication_number(server, "sent_bytes") + replication_number(server, "received_bytes")
 }
