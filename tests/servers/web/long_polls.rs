@@ -1,159 +1,162 @@
-//! Long polls and conditional writes over HTTP: reads that wait until a key changes, and writes
-//! that succeed only if it has not.
+//! Long polls: reads that send the ETag they know, and wait until the key has another. A long poll
+//! misses no change, and ends when it has timed out or when no change can arrive.
 
-use crate::common::*;
-use http::Response;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use std::{array, thread};
 
-/// The tag of a key without a value.
-const NONE: &str = "\"0\"";
+use crossbeam_channel::{Receiver, Sender};
+use kvstore::random::{Random, random_id};
 
-fn tag(response: &Response) -> String {
-    response.header("ETag").unwrap_or_else(|| panic!("no tag: {response:?}")).into()
-}
+use super::counter::check_no_increment_is_lost;
+use super::requests::{
+    NO_VALUE_ETAG, etag_of, fetch_etag, long_poll, put, read_status, start_long_poll,
+};
+use crate::common::{
+    FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT,
+    assert_like, assert_ok, assert_within, encode_pipeline, http, metric, query, replicate,
+    start_and_connect, start_in_memory, under_load, wait_for_reply, wait_until, wait_until_ready,
+};
 
-/// The tag that the key `k` has.
-fn known(server: &Server) -> String {
-    tag(&http::get(server, "/keys/k"))
-}
+/// A wait that outlasts the test, so that the long poll can only end for another reason.
+const ENDLESS_SECONDS: u64 = 999;
 
-/// Puts the key `k` if the conditions hold.
-fn put(server: &Server, conditions: &[&str], value: &str) -> Response {
-    http::request_once(server, "PUT", "/keys/k", conditions, value.as_bytes())
-}
-
-/// Sends a read of the key `k` that waits until it has another tag.
-fn begin_to_wait(conn: &mut RawConnection, known: &str, seconds: u64) {
-    let headers = format!("If-None-Match: {known}\r\nPrefer: respond-async, wait={seconds}");
-    conn.send(format!("GET /keys/k HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
-}
-
-fn next(conn: &mut RawConnection, known: &str, seconds: u64) -> Response {
-    begin_to_wait(conn, known, seconds);
-    http::read_response(conn, "GET")
-}
-
-/// Does `change` while a read waits, and returns the read's status and text.
-fn changed(mut conn: RawConnection, known: &str, change: impl FnOnce()) -> String {
-    begin_to_wait(&mut conn, known, WAIT_TIMEOUT.as_secs());
-    // No figure shows that it waits. A read that comes late has the same answer.
-    thread::sleep(Duration::from_millis(100));
-    change();
-    http::read_response(&mut conn, "GET").summary().trim_end().into()
-}
-
-/// The wait has ended without a change, and so has the connection.
-#[track_caller]
-fn assert_dismissed(conn: &mut RawConnection) {
-    assert_like(String::from_utf8(conn.read_to_end()).unwrap(), "HTTP/1.1 304 …Connection: close…");
-}
-
-/// Every way in which a key changes wakes those who wait for it.
-fn check_every_change(server: &Server) {
-    const GONE: &str = "404 no such key";
-    for (before, change, expected) in [
-        ("DELETE k", "SET k 1", "200 1"),
-        ("SET k 1", "DELETE k", GONE),
-        ("SET k 2", "FLUSHALL", GONE),
-        ("SET k 3 PX 500", "PING", GONE),
-        ("DELETE k", "MULTI; SET k 4; EXEC", "200 4"),
-    ] {
-        assert_ok(server, before);
-        let mut writer = server.connect();
-        let answer =
-            changed(server.connect(), &known(server), || writer.send(encode_pipeline(change)));
-        assert_eq!(answer, expected, "{before}, then {change}");
-    }
-}
+/// The time that a long poll gets to begin waiting, because no statistic shows when it has. If it
+/// begins later, it gets the same response.
+const HEAD_START: Duration = Duration::from_millis(100);
 
 #[test]
 fn every_change_wakes_the_long_polls_on_its_key() {
     let node = Node::memory().start();
-    check_every_change(&node);
-    // What a peer sends is a change, too.
+    check_every_change_wakes_a_long_poll(&node);
+
+    // A write that arrives from a peer is a change too.
     let peer = Node::memory().peer(node.port).start();
-    assert_eq!(changed(node.connect(), &known(&node), || drop(put(&peer, &[], "5"))), "200 5");
+    let mut reader = start_waiting(&node, &fetch_etag(&node));
+    put(&peer, &[], "5");
+    assert_eq!(read_summary(&mut reader), "200 5");
+}
+
+/// A write must not slip in between a long poll's read of the key and its subscription. The writer
+/// continues only when every reader has seen its value, so no later write can wake a reader that
+/// missed a change.
+#[test]
+fn no_change_is_missed() {
+    const READER_COUNT: usize = 4;
+    // Each change takes longer without optimization.
+    const CHANGE_COUNT: usize = if cfg!(debug_assertions) { 500 } else { 2_000 };
+
+    let node = Node::memory().start();
+    let seed = random_id();
+    println!("seed {seed}");
+    let (sender, observations) = crossbeam_channel::unbounded();
+
+    under_load(
+        READER_COUNT,
+        |_, _| follow_changes(&node, CHANGE_COUNT, &sender),
+        || {
+            let mut writer = node.connect();
+            let mut random = Random(seed);
+            for change in 0..CHANGE_COUNT {
+                spin_briefly(&mut random);
+                let expected = make_change(&mut writer, change);
+                expect_observations(&observations, READER_COUNT, &expected);
+            }
+        },
+    );
 }
 
 #[test]
 fn a_long_poll_times_out_with_304_and_does_not_count_as_latency() {
+    // The node responds after nine tenths of the time, before a client or a proxy gives up.
+    const ONE_SECOND_WAIT_MS: Range<u128> = 900..1_000;
+    // Less than either of the two waits below.
+    const LATENCY_SECONDS_MAX: f64 = 0.5;
+
     let node = Node::memory().start();
-    let (mut conn, started_at) = (node.connect(), Instant::now());
-    assert_eq!(next(&mut conn, NONE, 0).status, 304);
-    assert!(started_at.elapsed() < Duration::from_millis(900), "it did not wait");
-    // What does not change the key wakes the thread, but not the client. The first conditional
-    // write waits for a second, in which a peer may call.
-    let change_nothing = || assert_eq!(query(&node, "SET k 1 XX"), NIL);
-    change_nothing();
+    let mut connection = node.connect();
+
+    let started_at = Instant::now();
+    let immediate = long_poll(&mut connection, NO_VALUE_ETAG, 0);
+    assert_eq!(immediate.status, 304);
+    assert!(started_at.elapsed().as_millis() < ONE_SECOND_WAIT_MS.start, "wait=0 has waited");
+
+    // A node delays its first conditional write by up to a second, in case a peer connects. That
+    // does count as latency, so it must be over before the measurement.
+    write_without_effect(&node);
     let latency_before = metric(&node, "command_duration_seconds_sum");
-    let write = |_, goes_on: &dyn Fn() -> bool| {
-        while goes_on() {
-            change_nothing();
-            thread::sleep(Duration::from_millis(100));
-        }
-    };
-    under_load(1, write, || {
-        let (started_at, unchanged) = (Instant::now(), next(&mut conn, NONE, 1));
-        assert_eq!((unchanged.status, &*tag(&unchanged)), (304, NONE));
-        assert!(
-            (900..1_000).contains(&started_at.elapsed().as_millis()),
-            "{:?}",
-            started_at.elapsed()
-        );
-    });
-    // Neither that wait nor one without wakes counts as latency.
-    assert_eq!(next(&mut conn, NONE, 1).status, 304);
-    assert!(metric(&node, "command_duration_seconds_sum") < latency_before + 0.5);
-    // Proxies that compress weaken tags, and a client may know several.
-    assert_eq!(next(&mut conn, "W/\"7\", W/\"0\"", 0).status, 304);
-    assert_eq!(next(&mut conn, "\"\"", 9).status, 404, "curl has an empty tag at first");
-}
 
-/// The writer continues only when every reader has seen its value, so no later write can wake a
-/// reader that missed a change.
-#[test]
-fn no_change_is_missed() {
-    const READERS: usize = 4;
-    // Without optimization, each takes longer.
-    const CHANGES: usize = if cfg!(debug_assertions) { 500 } else { 2_000 };
-    let (node, seed) = (Node::memory().start(), kvstore::random::random_id());
-    let (seen, is_seen) = crossbeam_channel::unbounded();
-    let read = |_, _: &dyn Fn() -> bool| {
-        let (mut conn, mut known) = (node.connect(), NONE.to_string());
-        for change in 0..CHANGES {
-            let response = next(&mut conn, &known, 5);
-            seen.send((response.status, response.text())).unwrap();
-            assert_ne!(response.status, 304, "seed {seed}: change {change} was missed");
-            known = tag(&response);
-        }
-    };
-    under_load(READERS, read, || {
-        let (mut writer, mut random) = (node.connect(), Random(seed));
-        for change in 0..CHANGES {
-            let (started_at, pause) = (Instant::now(), Duration::from_micros(random.below(150)));
-            while started_at.elapsed() < pause {}
-            let (method, value, expected) = match change % 2 {
-                0 => ("PUT", change.to_string(), (200, change.to_string())),
-                _ => ("DELETE", String::new(), (404, "no such key\n".into())),
-            };
-            let written = http::send_request(&mut writer, method, "/keys/k", &[], value.as_bytes());
-            assert_eq!(written.status, 204);
-            for _ in 0..READERS {
-                assert_eq!(is_seen.recv().unwrap(), expected, "seed {seed}: change {change}");
+    // A write that leaves the key unchanged wakes the connection's thread, which must wait on.
+    under_load(
+        1,
+        |_, should_continue| {
+            while should_continue() {
+                write_without_effect(&node);
+                thread::sleep(Duration::from_millis(100));
             }
-        }
-    });
+        },
+        || {
+            let started_at = Instant::now();
+            let disturbed = long_poll(&mut connection, NO_VALUE_ETAG, 1);
+            let waited = started_at.elapsed();
+
+            assert_eq!(disturbed.status, 304);
+            assert_eq!(etag_of(&disturbed), NO_VALUE_ETAG);
+            assert!(ONE_SECOND_WAIT_MS.contains(&waited.as_millis()), "{waited:?}");
+        },
+    );
+
+    let undisturbed = long_poll(&mut connection, NO_VALUE_ETAG, 1);
+    assert_eq!(undisturbed.status, 304);
+
+    let latency = metric(&node, "command_duration_seconds_sum") - latency_before;
+    assert!(latency < LATENCY_SECONDS_MAX, "{latency} s were counted");
 }
 
-/// A client that alternates between two nodes never goes back to an older value.
+#[test]
+fn a_long_poll_accepts_the_etags_that_proxies_and_curl_send() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    // A proxy that compresses responses makes their ETags weak, and a client may know several.
+    let unchanged = long_poll(&mut connection, r#"W/"7", W/"0""#, 0);
+    assert_eq!(unchanged.status, 304);
+
+    // Before it has saved an ETag, `curl --etag-compare` sends an empty one.
+    let first_read = long_poll(&mut connection, r#""""#, 9);
+    assert_eq!(first_read.status, 404);
+}
+
+#[test]
+fn with_raft_every_node_reports_every_change_with_the_same_etag() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    let leader = cluster.leader();
+    let follower = cluster.follower();
+
+    check_every_change_wakes_a_long_poll(&cluster[leader]);
+    check_every_change_wakes_a_long_poll(&cluster[follower]);
+    check_no_increment_is_lost([&cluster[leader], &cluster[follower]]);
+    let etag = check_etags_are_valid_on_every_node(&cluster, fetch_etag(&cluster[leader]));
+
+    // A long poll on a follower needs no leader until the key changes.
+    let mut reader = start_waiting(&cluster[follower], &etag);
+    cluster[leader].kill();
+    cluster.put("k", "under another leader");
+    assert_eq!(read_summary(&mut reader), "200 under another leader");
+}
+
+/// Otherwise a client that alternates between two nodes would go back to an older value.
 #[test]
 fn a_lagging_node_does_not_report_an_older_value_as_a_change() {
-    let [first, second] = start_in_memory(&[FAULT_INJECTION]);
-    replicate(&first, "PUT k older", &second);
+    let [first, lagging] = start_in_memory(&[FAULT_INJECTION]);
+    replicate(&first, "PUT k older", &lagging);
     first.set_partitioned(true);
-    second.set_partitioned(true);
-    let newer = tag(&put(&first, &[], "newer"));
-    assert_eq!(next(&mut second.connect(), &newer, 0).status, 304);
-    assert_eq!(query(&second, "GET k"), "older");
+    lagging.set_partitioned(true);
+    let newer_etag = etag_of(&put(&first, &[], "newer"));
+
+    let response = long_poll(&mut lagging.connect(), &newer_etag, 0);
+
+    assert_eq!(response.status, 304);
+    assert_eq!(query(&lagging, "GET k"), "older");
 }
 
 /// After a backup is restored, clients may know later versions than the server has.
@@ -164,14 +167,17 @@ fn a_restored_value_is_a_change_for_a_client_that_knows_a_later_version() {
         wait_for_reply(&node, "PUT k saved", "OK");
         node.kill();
         let backup = node.copy().on_port(node.port);
+
         node.restart();
         wait_for_reply(&node, "PUT k lost", "OK");
-        let known = known(&node);
+        let lost_etag = fetch_etag(&node);
+
         drop(node);
-        let backup = backup.start();
-        wait_until_ready(&backup);
-        let response = next(&mut backup.connect(), &known, 5);
-        assert_eq!((response.status, &*response.text()), (200, "saved"), "{options:?}");
+        let restored = backup.start();
+        wait_until_ready(&restored);
+
+        let response = long_poll(&mut restored.connect(), &lost_etag, 5);
+        assert_eq!(response.summary(), "200 saved", "{options:?}");
     }
 }
 
@@ -181,169 +187,209 @@ fn a_removed_node_ends_long_polls_with_the_reason() {
     let [first, removed] = start_in_memory(&[]);
     replicate(&first, "PUT k v", &removed);
     wait_until_ready(&removed);
-    let forget = || assert_ok(&first, &format!("PEER FORGET {}", removed.address()));
-    let answer = changed(removed.connect(), &known(&removed), forget);
-    assert!(answer.starts_with("503 ") && answer.contains("removed from the cluster"), "{answer}");
+    let mut reader = start_waiting(&removed, &fetch_etag(&removed));
+
+    assert_ok(&first, &format!("PEER FORGET {}", removed.address()));
+
+    assert_like(read_summary(&mut reader), "503 …removed from the cluster…");
     assert_eq!(http::get(&removed, "/keys/k").text(), "v", "its data can still be saved");
 }
 
-/// A new cluster numbers its versions from the start again.
-#[test]
-fn an_etag_from_another_raft_cluster_never_matches() {
-    let [old, new] = [(); 2].map(|()| RaftCluster::start(1, &[FAST_ELECTIONS]));
-    let [old_tag, new_tag] = [&old, &new].map(|cluster| tag(&put(&cluster[0], &[], "v")));
-    assert_ne!(old_tag, new_tag);
-    assert_eq!(next(&mut new[0].connect(), &old_tag, 0).status, 200);
-    assert_eq!(put(&new[0], &[&format!("If-Match: {old_tag}")], "").status, 412);
-}
-
+/// If long polls could take every slot, no client could connect to make the change that they wait
+/// for. So a node refuses to wait once 90 % of its slots are in use.
 #[test]
 fn long_polls_leave_connection_slots_for_other_clients() {
     let node = Node::memory().with(&["--max-connections=10"]).start();
-    let [mut others @ .., mut ninth] = [(); 9].map(|()| node.connect());
-    begin_to_wait(&mut ninth, NONE, 999);
-    assert_dismissed(&mut ninth);
-    others.iter_mut().for_each(|conn| begin_to_wait(conn, NONE, 999));
-    wait_until("there is a place", || put(&node, &[], "v").status == 204);
+    let mut first_eight: [RawConnection; 8] = array::from_fn(|_| node.connect());
+    let mut ninth = node.connect();
+
+    start_long_poll(&mut ninth, NO_VALUE_ETAG, ENDLESS_SECONDS);
+    assert_unchanged_and_closed(&mut ninth);
+
+    for reader in &mut first_eight {
+        start_long_poll(reader, NO_VALUE_ETAG, ENDLESS_SECONDS);
+    }
+    wait_until("a writer gets a slot", || put(&node, &[], "v").status == 204);
 }
 
 #[test]
-fn a_long_poll_ends_when_the_client_disconnects_or_the_node_stops() {
-    let mut node = Node::memory().with(&["--max-connections=5"]).start();
-    let mut conn = node.connect();
-    let mut status = || http::send_request(&mut conn, "GET", "/status.json", &[], b"").json();
-    let mut waiting = [(); 3].map(|()| node.connect());
-    waiting.iter_mut().for_each(|conn| begin_to_wait(conn, NONE, 999));
-    wait_until("they wait", || status()["connected_clients"] == 4);
+fn a_long_poll_frees_its_slot_when_the_client_disconnects() {
+    // A long poll looks for a closed connection once a second.
+    const RELEASE_SECONDS_MAX: u64 = 10;
+
+    let (server, mut monitor) = start_and_connect(&["--max-connections=5"]);
+    let mut readers: [RawConnection; 3] = array::from_fn(|_| server.connect());
+    for reader in &mut readers {
+        start_long_poll(reader, NO_VALUE_ETAG, ENDLESS_SECONDS);
+    }
+    wait_until("the readers are connected", || read_status(&mut monitor)["connected_clients"] == 4);
+
     let started_at = Instant::now();
-    drop(waiting);
-    wait_until("their places are free", || status()["connected_clients"] == 1);
-    assert_within(10, started_at);
-    let mut waiting = node.connect();
-    begin_to_wait(&mut waiting, NONE, 999);
+    drop(readers);
+
+    wait_until("their slots are free", || read_status(&mut monitor)["connected_clients"] == 1);
+    assert_within(RELEASE_SECONDS_MAX, started_at);
+}
+
+#[test]
+fn a_long_poll_ends_when_the_node_stops() {
+    let mut node = Node::memory().start();
+    let mut reader = node.connect();
+    start_long_poll(&mut reader, NO_VALUE_ETAG, ENDLESS_SECONDS);
+    thread::sleep(HEAD_START);
+
     node.stop();
-    assert_dismissed(&mut waiting);
+
+    assert_unchanged_and_closed(&mut reader);
 }
 
 /// A follower consults the leader before it replies, and must not exit until it has.
 #[test]
 fn a_stopping_follower_replies_to_all_long_polls() {
+    // The exit races with the replies, so a single stop could pass by luck.
+    const STOP_COUNT: usize = 12;
+
     let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
-    let known = tag(&put(&cluster[0], &[], "v"));
-    for _ in 0..12 {
+    let etag = etag_of(&put(&cluster[0], &[], "v"));
+
+    for _ in 0..STOP_COUNT {
         let follower = cluster.follower();
         wait_until_ready(&cluster[follower]);
-        let mut conns = [(); 5].map(|()| cluster[follower].connect());
-        conns.iter_mut().for_each(|conn| begin_to_wait(conn, &known, WAIT_TIMEOUT.as_secs()));
-        thread::sleep(Duration::from_millis(100));
+        let mut readers: [RawConnection; 5] = array::from_fn(|_| cluster[follower].connect());
+        for reader in &mut readers {
+            start_long_poll(reader, &etag, WAIT_TIMEOUT.as_secs());
+        }
+        thread::sleep(HEAD_START);
+
         cluster[follower].stop();
-        assert_eq!(conns.map(|mut conn| http::read_response(&mut conn, "GET").status), [304; 5]);
+
+        for reader in &mut readers {
+            let response = http::read_response(reader, "GET");
+            assert_eq!(response.status, 304);
+        }
         cluster[follower].restart();
     }
 }
 
-/// Two clients count together: each reads the number and puts the next one, if nobody else has.
-fn count_together(servers: [&Server; 2]) {
-    const END: usize = 100;
-    let count = |index: usize| {
-        let (mut conn, mut stored) = (servers[index].connect(), 0);
-        loop {
-            let read = http::send_request(&mut conn, "GET", "/keys/count", &[], b"");
-            let count = if read.status == 404 { 0 } else { read.text().parse().unwrap() };
-            if count == END {
-                return stored;
-            }
-            let (condition, next) = (format!("If-Match: {}", tag(&read)), (count + 1).to_string());
-            let put =
-                http::send_request(&mut conn, "PUT", "/keys/count", &[&condition], next.as_bytes());
-            match put.status {
-                204 => stored += 1,
-                412 => assert_ne!(tag(&put), tag(&read)),
-                _ => panic!("{put:?}"),
-            }
-        }
-    };
-    assert_eq!(in_threads(2, count).iter().sum::<usize>(), END, "an update was lost");
+/// Opens a connection with a long poll that waits for the key to differ from `etag`.
+fn start_waiting(server: &Server, etag: &str) -> RawConnection {
+    let mut reader = server.connect();
+    start_long_poll(&mut reader, etag, WAIT_TIMEOUT.as_secs());
+    thread::sleep(HEAD_START);
+    reader
 }
 
-#[test]
-fn a_write_happens_only_if_its_condition_holds() {
-    let node = Node::memory().start();
-    // Each answer has the tag that the key has afterwards.
-    let write = |method: &str, conditions: &[&str], status: u16| {
-        let response = http::request_once(&node, method, "/keys/k", conditions, b"new");
-        assert_eq!((response.status, tag(&response)), (status, known(&node)), "{conditions:?}");
-        tag(&response)
-    };
-    let first = write("PUT", &["If-None-Match: *"], 204);
-    assert_eq!(write("PUT", &["If-None-Match: *"], 412), first);
-    // As proxies that compress send it back. A weak tag never fulfils If-Match.
-    write("PUT", &[&format!("If-Match: W/{first}")], 412);
-    let second = write("PUT", &[&format!("If-Match: {}-gzip\"", &first[..first.len() - 1])], 204);
-    assert_eq!(write("DELETE", &[&format!("If-Match: {first}")], 412), second);
-    assert_eq!(write("DELETE", &[&format!("If-Match: {second}")], 204), NONE);
-    write("DELETE", &[&format!("If-Match: {first}")], 412);
-    for failing in ["If-Match: *", "If-Match: 0", "If-Match: \"1\"", "If-None-Match: \"0\""] {
-        assert_eq!(write("PUT", &[failing], 412), NONE);
-    }
-    // RFC 9110, section 13.2.2: all conditions in their order, for each method. A list may have
-    // several lines.
-    let third = write("PUT", &["If-Match: \"1\"", "If-Match: \"0\"", "If-None-Match: *"], 204);
-    let (same, newer) = (format!("If-Match: {third}"), format!("If-None-Match: W/{third}"));
-    for (headers, status) in [
-        (&[&*same][..], 200),
-        (&["If-Match: *"], 200),
-        (&["If-Match: \"1\""], 412),
-        (&["If-Match: \"1\"", &newer], 412),
-        (&["If-None-Match: *"], 304),
-        (&["If-None-Match: \"1\"", &newer], 304),
-        (&["If-Unmodified-Since: Thu, 01 Jan 1970 00:00:00 GMT"], 200),
+/// Waits for the response to a long poll, and returns its status and its body.
+fn read_summary(reader: &mut RawConnection) -> String {
+    http::read_response(reader, "GET").summary().trim_end().to_string()
+}
+
+/// Asserts that a long poll ends without a change, and that the node closes its connection.
+#[track_caller]
+fn assert_unchanged_and_closed(reader: &mut RawConnection) {
+    let received = String::from_utf8(reader.read_to_end()).unwrap();
+    assert_like(received, "HTTP/1.1 304 …Connection: close…");
+}
+
+/// Changes the key in each way that a client can, while a long poll waits.
+fn check_every_change_wakes_a_long_poll(server: &Server) {
+    for (before, change, expected) in [
+        ("DELETE k", "SET k 1", "200 1"),
+        ("SET k 1", "DELETE k", "404 no such key"),
+        ("SET k 2", "FLUSHALL", "404 no such key"),
+        // Here the change is that the key expires.
+        ("SET k 3 PX 500", "PING", "404 no such key"),
+        ("DELETE k", "MULTI; SET k 4; EXEC", "200 4"),
     ] {
-        assert_eq!(
-            http::request_once(&node, "GET", "/keys/k", headers, b"").status,
-            status,
-            "{headers:?}"
-        );
-    }
-    assert_ok(&node, "DELETE k");
-    count_together([&node, &node]);
+        assert_ok(server, before);
+        let mut writer = server.connect();
+        let mut reader = start_waiting(server, &fetch_etag(server));
 
-    // Without `--raft`, a node with peers refuses conditions.
-    let peer = Node::memory().peer(node.port).start();
-    wait_for_peer_state(&peer, node.port, "live");
-    let refused = put(&peer, &["If-None-Match: *"], "");
-    assert!(refused.status == 400 && refused.text().contains("--raft"), "{refused:?}");
-    let target = format!("/nodes/{}/keys/k", replication_field(&node, "node_id"));
-    assert_eq!(http::request_once(&peer, "PUT", &target, &["If-None-Match: *"], b"").status, 501);
+        writer.send(encode_pipeline(change));
+
+        assert_eq!(read_summary(&mut reader), expected, "{before}, then {change}");
+    }
 }
 
-#[test]
-fn with_raft_every_node_reports_every_change_with_the_same_etag() {
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
-    check_every_change(&cluster[leader]);
-    check_every_change(&cluster[follower]);
-    count_together([&cluster[leader], &cluster[follower]]);
-    let mut conns = Vec::from_iter(cluster.running().map(|node| node.connect()));
-    let mut known = known(&cluster[leader]);
-    for round in 0..100 {
-        conns.iter_mut().for_each(|conn| begin_to_wait(conn, &known, WAIT_TIMEOUT.as_secs()));
-        // The tag in the answer to one write is the condition of the next, at any node.
+/// Writes to each node in turn, with the ETag from the previous write as the condition, while a
+/// long poll waits on every node. `etag` is the key's current ETag. Returns its last one.
+fn check_etags_are_valid_on_every_node(cluster: &RaftCluster, mut etag: String) -> String {
+    const WRITE_COUNT: usize = 100;
+
+    let mut readers: Vec<RawConnection> = cluster.running().map(|node| node.connect()).collect();
+    for round in 0..WRITE_COUNT {
+        for reader in &mut readers {
+            start_long_poll(reader, &etag, WAIT_TIMEOUT.as_secs());
+        }
+
         let value = round.to_string();
-        let written = put(&cluster[round % 3], &[&format!("If-Match: {known}")], &value);
+        let node = &cluster[round % cluster.nodes.len()];
+        let written = put(node, &[&format!("If-Match: {etag}")], &value);
         assert_eq!(written.status, 204, "round {round}: {written:?}");
-        known = tag(&written);
-        for conn in &mut conns {
-            let response = http::read_response(conn, "GET");
-            assert_eq!((&response.text(), &tag(&response)), (&value, &known));
-            // A client that has the tag never reads what was before it.
-            assert_eq!(next(conn, &known, 0).status, 304);
+        etag = etag_of(&written);
+
+        for reader in &mut readers {
+            let response = http::read_response(reader, "GET");
+            assert_eq!(response.text(), value);
+            assert_eq!(etag_of(&response), etag);
+
+            // A client that has this ETag never gets an earlier value.
+            let repeated = long_poll(reader, &etag, 0);
+            assert_eq!(repeated.status, 304);
         }
     }
-    // Those who wait at the others need no leader until something changes.
-    let answer = changed(cluster[follower].connect(), &known, || {
-        cluster[leader].kill();
-        cluster.put("k", "under another leader");
-    });
-    assert_eq!(answer, "200 under another leader");
+    etag
+}
+
+/// Sends a write whose condition fails, because the key has no value.
+fn write_without_effect(server: &Server) {
+    let reply = query(server, "SET k 1 XX");
+    assert_eq!(reply, NIL);
+}
+
+/// Waits for `change_count` changes, one after the other, and reports the summary of each response.
+fn follow_changes(server: &Server, change_count: usize, observations: &Sender<String>) {
+    let mut reader = server.connect();
+    let mut etag = NO_VALUE_ETAG.to_string();
+
+    for change in 0..change_count {
+        let response = long_poll(&mut reader, &etag, 5);
+
+        // Report first, so that the writer fails too, instead of waiting for this reader.
+        observations.send(response.summary()).unwrap();
+        assert_ne!(response.status, 304, "change {change} was missed");
+        etag = etag_of(&response);
+    }
+}
+
+/// Lets a random time pass, so that the next write meets the readers at any step of their requests.
+/// A sleep could not be this short.
+fn spin_briefly(random: &mut Random) {
+    const PAUSE_MICROS_MAX: u64 = 150;
+
+    let started_at = Instant::now();
+    let pause = Duration::from_micros(random.below(PAUSE_MICROS_MAX));
+    while started_at.elapsed() < pause {}
+}
+
+/// Puts the key if `change` is even, and deletes it otherwise. Returns the summary of the response
+/// that a reader should get.
+fn make_change(writer: &mut RawConnection, change: usize) -> String {
+    if change.is_multiple_of(2) {
+        let response = http::request(writer, &format!("PUT /keys/k {change}"));
+        assert_eq!(response.status, 204);
+        format!("200 {change}")
+    } else {
+        let response = http::request(writer, "DELETE /keys/k");
+        assert_eq!(response.status, 204);
+        "404 no such key\n".to_string()
+    }
+}
+
+/// Waits until `reader_count` readers have reported a response, and asserts that it is `expected`.
+fn expect_observations(observations: &Receiver<String>, reader_count: usize, expected: &str) {
+    for _ in 0..reader_count {
+        let observed = observations.recv().unwrap();
+        assert_eq!(observed, expected, "a reader has missed a change");
+    }
 }

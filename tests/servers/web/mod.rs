@@ -1,6 +1,31 @@
 //! The HTTP API, and the web page of a node.
+//!
+//! - Keys can be written, read, deleted and listed, and an error has a reason: `keys.rs`.
+//! - A write with a query that the server does not understand changes nothing: `queries.rs`.
+//! - A conditional write never overwrites an update that its client has not seen:
+//!   `conditional_writes.rs`.
+//! - A long poll misses no change, and ends when no change can arrive: `long_polls.rs`.
+//! - The server never mistakes where a request ends: `framing.rs`.
+//! - Other web sites, and clients without the password, cannot reach the data: `access.rs`.
+//! - The probes and the status tell whether a node can serve, and if not, why: `health.rs`.
+//! - A node forwards requests to its peers, and cuts and heals its links to them: `peers.rs`.
+//! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
+//! - The page shows the state of every node and link: `page_status.rs`.
+//! - Each step of the page's labs has the effect that it announces: `page_labs.rs`.
+//!
+//! `requests.rs` has the requests that several of these files send, and `counter.rs` lets two
+//! clients compete for one key. The tests of the page need a browser, so they are `#[ignore]`d.
 
-mod http_api;
+mod access;
+mod conditional_writes;
+mod counter;
+mod framing;
+mod health;
+mod keys;
 mod long_polls;
 mod page;
+mod page_labs;
+mod page_status;
+mod peers;
 mod queries;
+mod requests;

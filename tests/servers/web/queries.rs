@@ -1,7 +1,7 @@
 //! An HTTP request that changes something is refused if the server does not understand its query.
 //! The query may be a condition, or the rest of a key whose `?` was not encoded.
 
-use crate::common::*;
+use crate::common::{FAULT_INJECTION, Server, assert_ok, http, query, start_in_memory};
 
 #[test]
 fn a_write_with_an_unknown_query_changes_nothing() {

@@ -1,0 +1,117 @@
+//! Compare-and-swap over HTTP. Every response has the key's ETag, and a write with `If-Match` or
+//! `If-None-Match` happens only if its condition holds. So no client overwrites an update that it
+//! has not seen.
+
+use super::counter::check_no_increment_is_lost;
+use super::requests::{NO_VALUE_ETAG, etag_of, fetch_etag, long_poll, put};
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, http, replication_field,
+    wait_for_peer_state,
+};
+
+#[test]
+fn a_write_happens_only_if_its_condition_holds() {
+    let server = Server::start(&[]);
+
+    // `If-None-Match: *` creates a key, but never replaces one.
+    let first = check_write(&server, "PUT", &["If-None-Match: *"], 204);
+    let unchanged = check_write(&server, "PUT", &["If-None-Match: *"], 412);
+    assert_eq!(unchanged, first);
+
+    // `If-Match` needs the current ETag.
+    let second = check_write(&server, "PUT", &[&format!("If-Match: {first}")], 204);
+    let unchanged = check_write(&server, "DELETE", &[&format!("If-Match: {first}")], 412);
+    assert_eq!(unchanged, second);
+    let deleted = check_write(&server, "DELETE", &[&format!("If-Match: {second}")], 204);
+    assert_eq!(deleted, NO_VALUE_ETAG);
+
+    // A key without a value matches the ETag `"0"`, and nothing else.
+    check_write(&server, "DELETE", &[&format!("If-Match: {first}")], 412);
+    for condition in ["If-Match: *", "If-Match: 0", "If-Match: \"1\"", "If-None-Match: \"0\""] {
+        let unchanged = check_write(&server, "PUT", &[condition], 412);
+        assert_eq!(unchanged, NO_VALUE_ETAG);
+    }
+
+    // A list of ETags may span several header lines, and one match is enough.
+    check_write(&server, "PUT", &["If-Match: \"1\"", "If-Match: \"0\"", "If-None-Match: *"], 204);
+}
+
+#[test]
+fn two_clients_that_increment_one_counter_lose_no_update() {
+    let server = Server::start(&[]);
+
+    check_no_increment_is_lost([&server, &server]);
+}
+
+/// A proxy that compresses a response changes its ETag to `W/"TAG"` or to `"TAG-gzip"`. RFC 9110
+/// does not let the first form, a *weak* ETag, satisfy `If-Match`.
+#[test]
+fn if_match_accepts_an_etag_with_a_suffix_but_not_a_weak_one() {
+    let server = Server::start(&[]);
+    let etag = check_write(&server, "PUT", &[], 204);
+    let with_suffix = format!("\"{}-gzip\"", etag.trim_matches('"'));
+
+    check_write(&server, "PUT", &[&format!("If-Match: W/{etag}")], 412);
+    check_write(&server, "PUT", &[&format!("If-Match: {with_suffix}")], 204);
+}
+
+/// RFC 9110, section 13.2.2, puts `If-Match` before `If-None-Match`, for every method.
+#[test]
+fn a_read_evaluates_its_conditions_in_the_standard_order() {
+    let server = Server::start(&[]);
+    let etag = check_write(&server, "PUT", &[], 204);
+
+    let transcript = format!(
+        r#"GET /keys/k | If-Match: {etag}                                   -> 200
+           GET /keys/k | If-Match: *                                        -> 200
+           GET /keys/k | If-Match: "1"                                      -> 412
+           GET /keys/k | If-Match: "1" | If-None-Match: W/{etag}            -> 412
+           GET /keys/k | If-None-Match: *                                   -> 304
+           GET /keys/k | If-None-Match: "1" | If-None-Match: W/{etag}       -> 304
+           GET /keys/k | If-Unmodified-Since: Thu, 01 Jan 1970 00:00:00 GMT -> 200"#
+    );
+    http::check(server.port, &transcript);
+}
+
+/// In eventual mode, two nodes could both find the condition true, and both accept a write.
+#[test]
+fn without_raft_a_node_with_peers_refuses_a_conditional_write() {
+    let seed = Node::memory().start();
+    let node = Node::memory().peer(seed.port).start();
+    wait_for_peer_state(&node, seed.port, "live");
+
+    let refused = put(&node, &["If-None-Match: *"], "");
+    assert_eq!(refused.status, 400, "{refused:?}");
+    assert_has(refused.text(), "--raft");
+
+    // Nor is the write forwarded, which would drop its condition.
+    let seed_id = replication_field(&seed, "node_id");
+    http::check(node.port, &format!("PUT /nodes/{seed_id}/keys/k | If-None-Match: * -> 501"));
+}
+
+/// A new cluster numbers its versions from the start again.
+#[test]
+fn an_etag_from_another_raft_cluster_never_matches() {
+    let old = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    let new = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    let old_etag = etag_of(&put(&old[0], &[], "v"));
+    let new_etag = etag_of(&put(&new[0], &[], "v"));
+    assert_ne!(old_etag, new_etag);
+
+    let read = long_poll(&mut new[0].connect(), &old_etag, 0);
+    assert_eq!(read.status, 200);
+
+    let write = put(&new[0], &[&format!("If-Match: {old_etag}")], "");
+    assert_eq!(write.status, 412);
+}
+
+/// Sends a write, and asserts that the response has `status` and the ETag that the key has
+/// afterwards. Returns that ETag.
+#[track_caller]
+fn check_write(server: &Server, method: &str, conditions: &[&str], status: u16) -> String {
+    let response = http::request_once(server, method, "/keys/k", conditions, b"new");
+
+    assert_eq!(response.status, status, "{conditions:?}");
+    assert_eq!(etag_of(&response), fetch_etag(server), "{conditions:?}");
+    etag_of(&response)
+}
