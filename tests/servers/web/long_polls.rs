@@ -144,19 +144,23 @@ fn with_raft_every_node_reports_every_change_with_the_same_etag() {
     assert_eq!(read_summary(&mut reader), "200 under another leader");
 }
 
-/// Otherwise a client that alternates between two nodes would go back to an older value.
+/// A client that alternates between two nodes should not go back to an older value. But the newer
+/// value may have been lost with its node, so the client must not wait for it forever.
 #[test]
-fn a_lagging_node_does_not_report_an_older_value_as_a_change() {
+fn a_lagging_node_reports_its_older_value_only_at_the_end_of_a_wait() {
     let [first, lagging] = start_in_memory(&[FAULT_INJECTION]);
     replicate(&first, "PUT k older", &lagging);
+    wait_until_ready(&lagging);
     first.set_partitioned(true);
     lagging.set_partitioned(true);
     let newer_etag = etag_of(&put(&first, &[], "newer"));
 
-    let response = long_poll(&mut lagging.connect(), &newer_etag, 0);
-
-    assert_eq!(response.status, 304);
+    let immediate = long_poll(&mut lagging.connect(), &newer_etag, 0);
+    assert_eq!(immediate.status, 304);
     assert_eq!(query(&lagging, "GET k"), "older");
+
+    let after_waiting = long_poll(&mut lagging.connect(), &newer_etag, 1);
+    assert_eq!(after_waiting.summary(), "200 older");
 }
 
 /// After a backup is restored, clients may know later versions than the server has.
