@@ -5,7 +5,7 @@
 use super::counter::check_no_increment_is_lost;
 use super::requests::{NO_VALUE_ETAG, etag_of, fetch_etag, long_poll, put};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, http, replication_field,
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, http, in_threads, replication_field,
     wait_for_peer_state,
 };
 
@@ -41,6 +41,32 @@ fn two_clients_that_increment_one_counter_lose_no_update() {
     let server = Server::start(&[]);
 
     check_no_increment_is_lost([&server, &server]);
+}
+
+/// A node reads the key back to find the ETag of a write, and another client may have overwritten
+/// it by then. With that client's ETag, the first one could replace a value that it has never seen.
+#[test]
+fn the_etag_of_a_write_never_matches_the_value_of_another_client() {
+    const WRITER_COUNT: usize = 4;
+    const WRITES_PER_WRITER: usize = 25;
+
+    // While a write waits for the disk, the other clients have time to overwrite it.
+    let node = Node::disk().with(&["--fsync=always"]).start();
+
+    in_threads(WRITER_COUNT, |writer| {
+        let mut connection = node.connect();
+        for number in 0..WRITES_PER_WRITER {
+            let value = format!("value {number} of writer {writer}");
+            let write = http::request(&mut connection, &format!("PUT /keys/k {value}"));
+            assert_eq!(write.status, 204);
+
+            let request = format!("GET /keys/k | If-Match: {}", etag_of(&write));
+            let read = http::request(&mut connection, &request);
+            if read.status != 412 {
+                assert_eq!(read.summary(), format!("200 {value}"));
+            }
+        }
+    });
 }
 
 /// A proxy that compresses a response changes its ETag to `W/"TAG"` or to `"TAG-gzip"`. RFC 9110
