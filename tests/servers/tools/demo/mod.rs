@@ -1,4 +1,11 @@
-//! `kvstore server --demo`: its supervisor and its routes. The submodules test its page.
+//! `kvstore server --demo`: a local cluster, and a page that breaks it on purpose.
+//!
+//! - The supervisor causes and records faults, counts lost writes correctly, obeys only its own
+//!   page, and leaves nothing behind: this file.
+//! - The page's buttons work, and its tour and labs explain what has really happened: `page.rs`.
+//! - The page stays true whatever its user clicks: `random_actions.rs`.
+//!
+//! `running_demo.rs` starts the demo, and talks to its supervisor.
 
 mod page;
 mod random_actions;
@@ -14,39 +21,6 @@ use crate::common::{
     ChildGuard, RawConnection, Server, command_from, free_ports, http, kvstore, lines_of, run,
     run_client, signal, spawn, temp_file_with, wait_until,
 };
-
-/// Any web site that the user visits can send requests to the demo's port.
-fn assert_only_its_own_page_controls_its_own_nodes(demo: &RunningDemo) {
-    let port = demo.ports[0];
-    let peer = demo.ports[1];
-    let stranger = demo.page_port;
-    let transcript = format!(
-        "POST /nodes/{port}/kill | Origin: http://evil.example -> 403
-         POST /nodes/{port}/kill | Sec-Fetch-Site: cross-site -> 403
-         POST /nodes/{port}/kill | Host: evil.example -> 403
-         GET /state.json | Host: evil.example -> 403
-         GET /nodes/{port}/kill -> 405
-         POST /nodes/{port}/kill body -> 413
-         POST /nodes/{port}/kill?if=leader -> 400 …accepts no query…
-         POST /links/{port}/{peer}/cut?seconds=5 -> 400 …accepts no query…
-         POST /nodes/{port}/explode -> 404
-         POST /nodes/{stranger}/kill -> 404
-         POST /clients/write/{port} -> 400 …pause the clients first…
-         POST /clients/write/{stranger} -> 404
-         POST /links/{port}/{port}/cut -> 404"
-    );
-    http::check(demo.page_port, &transcript);
-
-    // A node has no such route.
-    http::check(port, &format!("POST /nodes/{port}/kill -> 404"));
-
-    // The page replays the recorded actions, so one without an effect must not be recorded.
-    demo.post(&format!("/nodes/{port}/restart"));
-    demo.post(&format!("/nodes/{port}/resume"));
-    for kind in ["kill", "cut", "restart", "resume"] {
-        assert!(!demo.has_event(port, &json!({ "kind": kind })), "a {kind} was recorded");
-    }
-}
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
 #[test]
@@ -164,12 +138,15 @@ fn a_partition_loses_acknowledged_writes_in_eventual_mode_in_ci() {
     wait_until("increments are lost", || demo.counter("lost") >= lost_before + LOSSES_AWAITED);
     demo.change_links(demo.ports[0], "heal");
 
-    // Without unknown outcomes, each acknowledged increment is either in the counter or lost.
+    // Each acknowledged increment is either in the counter or lost. An increment with an unknown
+    // outcome may be in the counter too.
     wait_until("the numbers add up", || {
         let counter = demo.state()["counter"].take();
-        let number = |field: &str| counter[field].as_u64().unwrap();
-        let surplus = (number("value") + number("lost")).checked_sub(number("acknowledged"));
-        surplus.is_some_and(|surplus| surplus <= number("unknown"))
+        let value = counter["value"].as_u64().unwrap();
+        let lost = counter["lost"].as_u64().unwrap();
+        let acknowledged = counter["acknowledged"].as_u64().unwrap();
+        let unknown = counter["unknown"].as_u64().unwrap();
+        (acknowledged..=acknowledged + unknown).contains(&(value + lost))
     });
 }
 
@@ -198,7 +175,8 @@ fn the_demo_stops_even_a_paused_node_before_it_deletes_the_data_in_ci() {
 
     signal(demo.supervisor.0.id(), "TERM");
 
-    assert!(demo.supervisor.0.wait().unwrap().success());
+    let status = demo.supervisor.0.wait().unwrap();
+    assert!(status.success());
     for port in demo.ports {
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "{port} is still open");
     }
@@ -214,12 +192,47 @@ fn one_ctrl_c_stops_every_node_of_a_local_cluster_gracefully() {
     kvstore::platform::isolate_from_terminal_signals(command.env_remove("RUST_LOG"));
     let mut supervisor = ChildGuard(spawn(&mut command));
     let mut lines = lines_of(supervisor.0.stdout.take());
-    assert!(lines.any(|line| line.starts_with("Server started on ports ")));
+    let has_started = lines.any(|line| line.starts_with("Server started on ports "));
+    assert!(has_started);
 
     let group = supervisor.0.id();
     run(&mut command_from(format!("sh -c 'kill -s INT -- -{group}'")), "").success();
 
     let log: Vec<String> = lines_of(supervisor.0.stderr.take()).collect();
-    assert!(supervisor.0.wait().unwrap().success(), "{log:#?}");
+    let status = supervisor.0.wait().unwrap();
+    assert!(status.success(), "{log:#?}");
     assert_eq!(log.iter().filter(|line| line.contains("stopped by")).count(), 2, "{log:#?}");
+}
+
+/// Any web site that the user visits can send requests to the demo's port.
+fn assert_only_its_own_page_controls_its_own_nodes(demo: &RunningDemo) {
+    let port = demo.ports[0];
+    let peer = demo.ports[1];
+    let stranger = demo.page_port;
+    let transcript = format!(
+        "POST /nodes/{port}/kill | Origin: http://evil.example -> 403
+         POST /nodes/{port}/kill | Sec-Fetch-Site: cross-site -> 403
+         POST /nodes/{port}/kill | Host: evil.example -> 403
+         GET /state.json | Host: evil.example -> 403
+         GET /nodes/{port}/kill -> 405
+         POST /nodes/{port}/kill body -> 413
+         POST /nodes/{port}/kill?if=leader -> 400 …accepts no query…
+         POST /links/{port}/{peer}/cut?seconds=5 -> 400 …accepts no query…
+         POST /nodes/{port}/explode -> 404
+         POST /nodes/{stranger}/kill -> 404
+         POST /clients/write/{port} -> 400 …pause the clients first…
+         POST /clients/write/{stranger} -> 404
+         POST /links/{port}/{port}/cut -> 404"
+    );
+    http::check(demo.page_port, &transcript);
+
+    // A node has no such route.
+    http::check(port, &format!("POST /nodes/{port}/kill -> 404"));
+
+    // The page replays the recorded actions, so one without an effect must not be recorded.
+    demo.post(&format!("/nodes/{port}/restart"));
+    demo.post(&format!("/nodes/{port}/resume"));
+    for kind in ["kill", "cut", "restart", "resume"] {
+        assert!(!demo.has_event(port, &json!({ "kind": kind })), "a {kind} was recorded");
+    }
 }

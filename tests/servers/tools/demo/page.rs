@@ -1,4 +1,5 @@
-//! The demo's page, in a real browser.
+//! The demo's page, in a real browser. Its buttons cause the faults that they name, and its
+//! explanations describe what has really happened in the cluster.
 
 use std::net::TcpStream;
 
@@ -21,40 +22,6 @@ const LOGS_AGREE: &str = "(() => {
     const latest = logs[0].slice(-4, -1);
     return latest.length === 3 && logs.every(log => latest.every(title => log.includes(title)));
 })()";
-
-pub fn open_demo_page(options: &str) -> Option<(Browser, RunningDemo)> {
-    let browser = Browser::start()?;
-    let demo = RunningDemo::start(options);
-
-    // Without a graphics card, animations would take the processors away from the nodes.
-    let features = json!([{ "name": "prefers-reduced-motion", "value": "reduce" }]);
-    let command =
-        json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
-    browser.call("POST", "/goog/cdp/execute", &command);
-
-    browser.open(demo.page_port);
-    browser.set_viewport(LAPTOP_WIDTH, LAPTOP_HEIGHT);
-    browser.wait_until("document.querySelectorAll('.node:not(.silent)').length === 3");
-    Some((browser, demo))
-}
-
-fn wait_until_the_page_counts_on(browser: &Browser) {
-    let shown = "Number(byId('acknowledged').textContent)";
-    let before = browser.eval(shown);
-    browser.wait_until(&format!("{shown} >= {before} + {INCREMENTS_AWAITED}"));
-}
-
-/// Waits until the first element that matches `selector` contains `part`, and returns its text.
-#[track_caller]
-fn wait_for_part(browser: &Browser, selector: &str, part: &str) -> String {
-    wait_for_text(part, || browser.text(selector))
-}
-
-#[track_caller]
-fn assert_fits_without_scrolling(browser: &Browser) {
-    let height = browser.eval("document.body.scrollHeight").as_u64().unwrap();
-    assert!(height <= u64::from(LAPTOP_HEIGHT), "the page is {height} pixels high");
-}
 
 #[test]
 #[ignore = "drives a browser"]
@@ -308,4 +275,40 @@ fn a_stored_value_appears_in_the_logs_as_text() {
     });
 
     assert_eq!(browser.eval("document.querySelectorAll('u').length"), 0);
+}
+
+/// Starts a demo with these options, opens its page, and waits until that shows all three nodes.
+pub fn open_demo_page(options: &str) -> Option<(Browser, RunningDemo)> {
+    let browser = Browser::start()?;
+    let demo = RunningDemo::start(options);
+
+    // Without a graphics card, animations would take the processors away from the nodes.
+    let features = json!([{ "name": "prefers-reduced-motion", "value": "reduce" }]);
+    let command =
+        json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
+    browser.call("POST", "/goog/cdp/execute", &command);
+
+    browser.open(demo.page_port);
+    browser.set_viewport(LAPTOP_WIDTH, LAPTOP_HEIGHT);
+    browser.wait_until("document.querySelectorAll('.node:not(.silent)').length === 3");
+    Some((browser, demo))
+}
+
+/// Waits until the page shows further acknowledged increments.
+fn wait_until_the_page_counts_on(browser: &Browser) {
+    let shown = "Number(byId('acknowledged').textContent)";
+    let before = browser.eval(shown);
+    browser.wait_until(&format!("{shown} >= {before} + {INCREMENTS_AWAITED}"));
+}
+
+/// Waits until the first element that matches `selector` contains `part`, and returns its text.
+#[track_caller]
+fn wait_for_part(browser: &Browser, selector: &str, part: &str) -> String {
+    wait_for_text(part, || browser.text(selector))
+}
+
+#[track_caller]
+fn assert_fits_without_scrolling(browser: &Browser) {
+    let height = browser.eval("document.body.scrollHeight").as_u64().unwrap();
+    assert!(height <= u64::from(LAPTOP_HEIGHT), "the page is {height} pixels high");
 }

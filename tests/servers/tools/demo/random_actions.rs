@@ -54,6 +54,42 @@ const WATCH_ROWS: &str = r"
         }
     }).observe(byId('nodes'), { subtree: true, childList: true });";
 
+#[test]
+#[ignore = "drives a browser"]
+fn the_page_stays_true_through_random_actions() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    browser.run(WATCH_ROWS);
+    demo.wait_for_more_increments();
+
+    let seed = seed_or(1);
+    println!("SEED={seed}");
+    let mut random = Random(seed);
+    let mut model = FaultModel { ports: demo.ports, ..FaultModel::default() };
+
+    let started_at = Instant::now();
+    let mut has_had_long_outage = false;
+    for _ in 0..ACTIONS_MAX {
+        let label = model.act(&mut random);
+        println!("{label}");
+        browser.run(&format!("document.querySelector(`[aria-label='{label}']`).click()"));
+
+        check_page(&browser, &demo, &mut model);
+
+        // A leader survives an outage that is repaired at once, and then no election has waited for
+        // a majority. It takes seconds to step down, so only the first outage lasts that long.
+        if !model.has_majority() && !has_had_long_outage {
+            wait_until("the leader steps down", || !model.has_running_leader());
+            has_had_long_outage = true;
+        }
+
+        if started_at.elapsed() > TIME_BUDGET {
+            break;
+        }
+    }
+
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
 /// What the test has done to the cluster.
 #[derive(Default)]
 struct FaultModel {
@@ -309,6 +345,7 @@ fn wait_for_agreement<T>(browser: &Browser, check: impl Fn(&Value) -> Result<T, 
     })
 }
 
+/// Waits until the page agrees with the model and with the nodes.
 fn check_page(browser: &Browser, demo: &RunningDemo, model: &mut FaultModel) {
     let victory_us = wait_for_agreement(browser, |page| {
         check_faults(page, model)?;
@@ -324,40 +361,4 @@ fn check_page(browser: &Browser, demo: &RunningDemo, model: &mut FaultModel) {
     demo.post("/clients/pause");
     wait_for_agreement(browser, |page| check_logs(page, model));
     demo.post("/clients/resume");
-}
-
-#[test]
-#[ignore = "drives a browser"]
-fn the_page_stays_true_through_random_actions() {
-    let Some((browser, demo)) = open_demo_page("") else { return };
-    browser.run(WATCH_ROWS);
-    demo.wait_for_more_increments();
-
-    let seed = seed_or(1);
-    println!("SEED={seed}");
-    let mut random = Random(seed);
-    let mut model = FaultModel { ports: demo.ports, ..FaultModel::default() };
-
-    let started_at = Instant::now();
-    let mut has_had_long_outage = false;
-    for _ in 0..ACTIONS_MAX {
-        let label = model.act(&mut random);
-        println!("{label}");
-        browser.run(&format!("document.querySelector(`[aria-label='{label}']`).click()"));
-
-        check_page(&browser, &demo, &mut model);
-
-        // A leader survives an outage that is repaired at once, and then no election has waited for
-        // a majority. It takes seconds to step down, so only the first outage lasts that long.
-        if !model.has_majority() && !has_had_long_outage {
-            wait_until("the leader steps down", || !model.has_running_leader());
-            has_had_long_outage = true;
-        }
-
-        if started_at.elapsed() > TIME_BUDGET {
-            break;
-        }
-    }
-
-    assert_eq!(browser.console_errors(), [""; 0]);
 }
