@@ -1,7 +1,22 @@
-//! The programs around the store: backups, the benchmark and the demo.
+//! The programs around the store: backups, the benchmark, monitoring and the demo.
+//!
+//! - An export has every key with its expiry time, or says what is missing: `exports.rs`.
+//! - A restore writes exactly what was exported, or says what it could not: `restores.rs`.
+//! - Every format of a backup can be restored, and a damaged block is never written:
+//!   `damaged_backups.rs`.
+//! - Data moves into and out of Redis, and no loss on the way is silent: `redis_migration.rs`.
+//! - The benchmark reports what it has measured, including stalls and failures: `benchmark.rs`.
+//! - Prometheus and its tools read correct metrics, and the trace log follows a write:
+//!   `monitoring.rs`.
+//! - The demo causes the faults that it is asked for, and reports their effects truly: `demo/`.
+//!
+//! `datasets.rs` fills a server with data, restores a backup, and reads all data back.
 
-mod backups;
+mod benchmark;
 mod damaged_backups;
+mod datasets;
 mod demo;
-mod measuring;
+mod exports;
+mod monitoring;
 mod redis_migration;
+mod restores;

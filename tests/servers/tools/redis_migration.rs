@@ -1,17 +1,329 @@
-//! Moving data into and out of Redis: a cluster, a replica, and servers that are short of memory.
+//! Moving data into and out of Redis: a single server, a replica, a server that is short of memory,
+//! and a cluster. Every key arrives, or the export or the restore says which ones may be missing.
 //!
 //! A Redis Cluster needs a few seconds to form, so those tests run only in CI.
 
-use crate::common::*;
+use std::io::{BufReader, Read, Write};
+use std::net::TcpStream;
 
+use kvstore::client::{Client, Response};
+
+use super::datasets::{Dataset, fill, read_dataset, restore};
+use crate::common::{
+    Output, RawConnection, Redis, Server, encode_pipeline, export, free_port, have_redis, kvstore,
+    listen, redis_cli, require, run_client, run_kvstore, spawn, split_byte_args, start_and_connect,
+    wait_for_text, wait_until,
+};
+
+/// The number of keys in [`make_numbered_backup`].
 const KEY_COUNT: usize = 300;
 
-/// The first and the last slot of each master.
+/// The first and the last slot of each master of a Redis Cluster.
 const SLOT_RANGES: [&str; 3] = ["0 5000", "5001 11000", "11001 16383"];
+
+#[test]
+fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
+    require!(have_redis());
+    let source = Server::start(&[]);
+    let redis = Redis::start(&[]);
+    let copy_of_source = Server::start(&[]);
+    let copy_of_redis = Server::start(&[]);
+
+    let dataset = make_varied_dataset();
+    fill(&source, &dataset);
+    source.connect().check("SET deleted 1; DEL deleted -> +OK; :1");
+
+    for (from, to) in [
+        (source.port, redis.port),
+        (source.port, copy_of_source.port),
+        (redis.port, copy_of_redis.port),
+    ] {
+        redis_cli(to, "--pipe", export_bytes(from)).expect(0, "…errors: 0,…", "");
+        assert!(read_dataset(to) == dataset, "the data on port {to} differs from port {from}");
+    }
+
+    // An export can also be limited to one database.
+    let one_database = export(&source, "--database 3");
+    one_database.expect(0, "…in database 3.…", "exported 1 keys in …");
+    assert_eq!(one_database.stdout.matches("\r\nSET\r\n").count(), 1);
+}
+
+/// A backup can hold only strings, so it lacks the other types of Redis, such as lists.
+#[test]
+fn an_export_from_redis_keeps_expiries_and_reports_skipped_keys() {
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    RawConnection::connect(redis.port).check(
+        "SET session v PXAT 9999999999999; RPUSH list a -> +OK; :1
+         SELECT 1; SET other v                          -> +OK; +OK",
+    );
+
+    let exported = export_from(redis.port);
+    exported.expect(1, "…", "…exported 2 keys in…It is missing 1 keys, 'list': …");
+
+    // The backup itself records that it is incomplete, so the restore fails too.
+    let (server, mut connection) = start_and_connect(&[]);
+    let message = "keys written: 2 …the backup is incomplete: its export could not read all data…";
+    restore(server.port, &exported.stdout).expect(1, "", message);
+    connection.check("EXISTS session; FLUSHALL -> :1; +OK");
+
+    // The expiry time is approximate: the export adds up the replies to `TIME` and `PTTL`, and
+    // Redis reads its clock again between the two.
+    redis_cli(server.port, "--pipe", &exported.stdout).expect(0, "…errors: 0,…", "");
+    connection.check("PEXPIRETIME session -> :9999999999…");
+}
+
+/// A replica that has lost its master still serves reads, but may lack any amount of data.
+#[test]
+fn a_redis_replica_is_exported_only_while_it_is_in_sync() {
+    require!(have_redis());
+    let master = Redis::start(&["--repl-diskless-sync", "no"]);
+    RawConnection::connect(master.port).set("colour", "blue");
+
+    let replica = Redis::start(&["--replicaof", "127.0.0.1", &free_port().to_string()]);
+    export_from(replica.port).expect(1, "…", "…this replica is not in sync…");
+
+    let mut connection = RawConnection::connect(replica.port);
+    connection.check(&format!("REPLICAOF 127.0.0.1 {} -> +OK", master.port));
+    wait_until("the replica is in sync", || connection.info("master_link_status") == "up");
+    export_from(replica.port).expect(0, "…blue…", "exported 1 keys…");
+}
+
+/// Replies count towards Redis's `maxmemory`. An export that asked for many values at once would
+/// make it evict the very keys that are being exported.
+#[test]
+fn an_export_does_not_make_redis_evict_keys() {
+    require!(have_redis());
+    let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
+    let mut connection = RawConnection::connect(redis.port);
+    set_large_values(&mut connection, 50);
+    limit_free_memory(&mut connection, 1_000_000);
+
+    export_from(redis.port).expect(0, "…", "exported 50 keys…");
+
+    assert_eq!(connection.info_number("evicted_keys"), 0);
+}
+
+#[test]
+fn an_export_reports_evicted_keys_and_its_backup_still_restores() {
+    require!(have_redis());
+    let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
+    let mut connection = RawConnection::connect(redis.port);
+    set_large_values(&mut connection, 50);
+    limit_free_memory(&mut connection, 1_000_000);
+
+    // The export blocks on its full pipe, while another client makes Redis evict keys.
+    let mut blocked = spawn(&mut kvstore(format!("export 127.0.0.1:{}", redis.port)));
+    let mut first_byte = [0];
+    blocked.stdout.as_mut().unwrap().read_exact(&mut first_byte).unwrap();
+    connection.check("CONFIG SET maxmemory 4mb -> +OK");
+    wait_until("Redis evicts keys", || connection.info_number("evicted_keys") > 0);
+
+    let exported = Output::wait_for(blocked);
+    exported.expect(1, "…", "…keys that the server evicted meanwhile…");
+
+    let server = Server::start(&[]);
+    restore(server.port, [&first_byte, exported.stdout.as_bytes()].concat()).success();
+}
+
+/// A Redis that is full and cannot evict may refuse the transaction in which an export usually
+/// reads a value and its expiry time.
+#[test]
+fn a_full_redis_is_exported_with_its_expiry_times() {
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    let mut connection = RawConnection::connect(redis.port);
+    connection.check("SET session v PXAT 9999999999000 -> +OK");
+    set_large_values(&mut connection, 10);
+    limit_free_memory(&mut connection, -500_000);
+    connection.check("SET more v -> -OOM…");
+
+    export_from(redis.port).expect(0, "…PXAT\r\n$13\r\n999999999…", "exported 11 keys…");
+}
+
+/// Redis acknowledges every write, even if it evicts an earlier one to make room.
+#[test]
+fn a_restore_reports_that_redis_has_evicted_keys() {
+    require!(have_redis());
+    let (source, mut connection) = start_and_connect(&[]);
+    set_large_values(&mut connection, 30);
+    let backup = export(&source, "").success();
+    let redis = Redis::start(&["--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru"]);
+
+    let output = restore(redis.port, backup);
+
+    output.expect(1, "", "keys written: 30 …the server evicted … keys…");
+}
+
+#[test]
+fn a_restore_into_an_old_redis_names_the_version_that_it_needs() {
+    let old_redis = listen(imitate_redis_6_0);
+
+    let output = restore(old_redis, encode_pipeline("SET a 1; SET b 2 PXAT 9999999999999"));
+
+    output.expect(1, "", "keys written: 1 …'b'…need Redis 6.2 or later…has version 6.0.16\n");
+}
+
+#[test]
+#[ignore = "starts a Redis Cluster"]
+fn data_moves_into_a_redis_cluster_and_back_in_ci() {
+    // `key1`, `key10` to `key19`, and `key100` to `key199`.
+    const KEYS_WITH_PREFIX: usize = 111;
+
+    require!(have_redis());
+    let masters = start_redis_cluster();
+    let backup = make_numbered_backup();
+
+    // Whichever master the restore is given, each key goes to the master that owns it.
+    restore(masters[0].port(), &backup).expect(0, "", "keys written: 300 (replaced: 0)…");
+    restore(masters[1].port(), &backup).expect(0, "", "keys written: 300 (replaced: 300)…");
+    assert!(masters.iter().all(|master| master.count_keys() > 0));
+
+    // An export from any master has the keys of all.
+    let (server, mut connection) = start_and_connect(&[]);
+    let exported = export_from(masters[2].port()).success();
+    restore(server.port, exported).success();
+    for number in 0..KEY_COUNT {
+        connection.expect_value(format!("key{number}"), number.to_string());
+    }
+
+    // `--delete-prefix` also reaches all masters.
+    let deleted = run_client(masters[0].port(), "--delete-prefix key1");
+    deleted.expect(0, &format!("{KEYS_WITH_PREFIX}\n"), "");
+    let remaining: usize = masters.iter().map(RedisMaster::count_keys).sum();
+    assert_eq!(remaining, KEY_COUNT - KEYS_WITH_PREFIX);
+}
+
+/// An export reads one master after the other, so it could miss a key that moves between them.
+#[test]
+#[ignore = "starts a Redis Cluster"]
+fn a_slot_migration_redirects_a_restore_and_fails_an_export_in_ci() {
+    require!(have_redis());
+    let [seed, target, source] = start_redis_cluster();
+
+    // The keys with the hash tag `{foo}` are in slot 12182.
+    source.request("SET {foo}old 1");
+    target.request(&format!("CLUSTER SETSLOT 12182 IMPORTING {}", source.query("CLUSTER MYID")));
+    source.request(&format!("CLUSTER SETSLOT 12182 MIGRATING {}", target.query("CLUSTER MYID")));
+
+    // A new key goes to the target. A key that the source still has must be replaced there.
+    let requests = encode_pipeline("SET {foo}new 2; SET {foo}old 3");
+    restore(seed.port(), requests).expect(0, "", "keys written: 2 (replaced: 1)…");
+    assert_eq!(target.request("KEYS *"), Response::Array(vec![Response::Bulk("{foo}new".into())]));
+    assert_eq!(source.query("GET {foo}old"), "3");
+
+    export_from(seed.port()).expect(1, "…", "…the export is incomplete…slots are migrating…");
+}
+
+#[test]
+#[ignore = "starts a Redis Cluster"]
+fn a_master_that_is_down_fails_an_export_and_a_restore_in_ci() {
+    require!(have_redis());
+    let [seed, other, lost] = start_redis_cluster();
+    let backup = make_numbered_backup();
+    restore(seed.port(), &backup).success();
+
+    let lost_keys = lost.count_keys();
+    let lost_address = format!("127.0.0.1:{}", lost.port());
+    drop(lost);
+
+    let exported = export_from(seed.port());
+    exported.expect(1, "…", &format!("…It is missing the keys of the master {lost_address}…"));
+    assert!(!exported.stdout.contains("kvstore-export-ends"));
+
+    let written = KEY_COUNT - lost_keys;
+    let summary = format!("keys written: {written} …{lost_keys} keys, …{lost_address} is unavail…");
+    restore(other.port(), &backup).expect(1, "", &summary);
+}
+
+/// Runs `kvstore export` for the server on `port`.
+fn export_from(port: u16) -> Output {
+    run_kvstore(format!("export 127.0.0.1:{port}"))
+}
+
+/// Like [`export_from`], but returns the exact bytes of the backup, which need not be UTF-8.
+fn export_bytes(port: u16) -> Vec<u8> {
+    let output = kvstore(format!("export 127.0.0.1 {port}")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+/// Returns keys and values of many sizes, with any bytes, in two databases. The length of every
+/// value is even, so none gets an expiry time, which an export from Redis would not keep exactly.
+fn make_varied_dataset() -> Dataset {
+    let mut dataset = Dataset::new();
+    for number in 0..2_000 {
+        dataset.insert((0, format!("key {number}").into()), vec![b'v'; 2 * number]);
+    }
+    dataset.insert((0, (0..=255).collect()), b"\r\n*3\r\n$3\r\nSET\r\n\0\xff\n".to_vec());
+    dataset.insert((0, vec![b'k'; 65_536]), vec![b'x'; 3_000_000]);
+    dataset.insert((3, b"key 1".to_vec()), b"in database 3.".to_vec());
+    dataset
+}
+
+/// Returns a backup of the keys `key0`, `key1` and so on, whose values are their numbers.
+fn make_numbered_backup() -> String {
+    let (server, mut connection) = start_and_connect(&[]);
+    for number in 0..KEY_COUNT {
+        connection.set(format!("key{number}"), number.to_string());
+    }
+    export(&server, "").success()
+}
+
+/// Stores `count` values of 100 kB.
+fn set_large_values(connection: &mut RawConnection, count: usize) {
+    for number in 0..count {
+        connection.set(format!("page:{number}"), "x".repeat(100_000));
+    }
+}
+
+/// Limits Redis to the memory that it uses now, plus `free_bytes`, which may be negative.
+fn limit_free_memory(connection: &mut RawConnection, free_bytes: i64) {
+    let limit = connection.info_number("used_memory") as i64 + free_bytes;
+    connection.check(&format!("CONFIG SET maxmemory {limit} -> +OK"));
+}
+
+/// A handler for [`listen`] that reports an old version of Redis, and accepts every request that
+/// has no `PXAT`.
+fn imitate_redis_6_0(stream: TcpStream) {
+    let mut stream = BufReader::new(stream);
+
+    while let Ok(Response::Array(request)) = Response::read(&mut stream) {
+        let reply = if request.contains(&Response::Bulk("PXAT".into())) {
+            "-ERR syntax error\r\n"
+        } else if request[0] == Response::Bulk("INFO".into()) {
+            "$20\r\nredis_version:6.0.16\r\n"
+        } else {
+            "+OK\r\n"
+        };
+        stream.get_mut().write_all(reply.as_bytes()).unwrap();
+    }
+}
+
+/// Starts a Redis Cluster whose masters own [`SLOT_RANGES`], and waits until it has formed.
+fn start_redis_cluster() -> [RedisMaster; 3] {
+    let masters = [RedisMaster::start(), RedisMaster::start(), RedisMaster::start()];
+
+    for (index, master) in masters.iter().enumerate() {
+        master.request(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
+        master.request(&format!("CLUSTER ADDSLOTSRANGE {}", SLOT_RANGES[index]));
+    }
+    for (index, master) in masters.iter().enumerate() {
+        for other in &masters[..index] {
+            master.request(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.port(), other.bus_port));
+        }
+    }
+
+    for master in &masters {
+        wait_for_text("cluster_state:ok", || master.query("CLUSTER INFO"));
+    }
+    masters
+}
 
 /// A node of a Redis Cluster.
 struct RedisMaster {
     redis: Redis,
+    /// The port on which the nodes talk to each other.
     bus_port: u16,
 }
 
@@ -22,226 +334,23 @@ impl RedisMaster {
         RedisMaster { redis: Redis::start(&options), bus_port }
     }
 
+    fn port(&self) -> u16 {
+        self.redis.port
+    }
+
+    /// Sends a command, which must not fail.
     fn request(&self, command: &str) -> Response {
-        let mut client = Client::connect(&format!("127.0.0.1:{}", self.redis.port)).unwrap();
+        let mut client = Client::connect(&format!("127.0.0.1:{}", self.port())).unwrap();
         client.request_checked(&split_byte_args(command)).unwrap()
     }
 
-    fn text(&self, command: &str) -> String {
+    /// Like [`Self::request`], for a command that returns text.
+    fn query(&self, command: &str) -> String {
         String::from_utf8(self.request(command).value().unwrap()).unwrap()
     }
 
-    fn key_count(&self) -> usize {
+    fn count_keys(&self) -> usize {
         let Response::Integer(count) = self.request("DBSIZE") else { panic!("not a number") };
         count as usize
     }
-
-    fn export(&self) -> Output {
-        run_kvstore(format!("export 127.0.0.1:{}", self.redis.port))
-    }
-
-    fn restore(&self, backup: &str) -> Output {
-        run(&mut kvstore(format!("client 127.0.0.1:{}", self.redis.port)), backup)
-    }
-}
-
-fn start_redis_cluster() -> [RedisMaster; 3] {
-    let masters = [(); 3].map(|()| RedisMaster::start());
-
-    for (index, master) in masters.iter().enumerate() {
-        master.request(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
-        master.request(&format!("CLUSTER ADDSLOTSRANGE {}", SLOT_RANGES[index]));
-    }
-    for (index, master) in masters.iter().enumerate() {
-        for other in &masters[..index] {
-            master.request(&format!(
-                "CLUSTER MEET 127.0.0.1 {} {}",
-                other.redis.port, other.bus_port
-            ));
-        }
-    }
-
-    for master in &masters {
-        wait_for_text("cluster_state:ok", || master.text("CLUSTER INFO"));
-    }
-    masters
-}
-
-/// Returns a backup of the keys `key0`, `key1` and so on, whose values are their numbers.
-fn numbered_backup() -> String {
-    let (server, mut connection) = start_and_connect(&[]);
-    for number in 0..KEY_COUNT {
-        connection.set(format!("key{number}"), number.to_string());
-    }
-    run_kvstore(format!("export localhost {}", server.port)).success()
-}
-
-#[test]
-#[ignore = "starts a Redis Cluster"]
-fn data_moves_into_a_redis_cluster_and_back_in_ci() {
-    require!(have_redis());
-    let masters = start_redis_cluster();
-    let backup = numbered_backup();
-
-    masters[0].restore(&backup).expect(0, "", "keys written: 300 (replaced: 0)…");
-    masters[1].restore(&backup).expect(0, "", "keys written: 300 (replaced: 300)…");
-    assert!(masters.iter().all(|master| master.key_count() > 0));
-
-    let (server, mut connection) = start_and_connect(&[]);
-    let exported = masters[2].export().success();
-    run(&mut kvstore(format!("client localhost {}", server.port)), exported).success();
-    for number in 0..KEY_COUNT {
-        connection.expect_value(format!("key{number}"), number.to_string());
-    }
-
-    run_client(masters[0].redis.port, "--delete-prefix key1").expect(0, "111\n", "");
-    assert_eq!(masters.iter().map(RedisMaster::key_count).sum::<usize>(), KEY_COUNT - 111);
-}
-
-#[test]
-#[ignore = "starts a Redis Cluster"]
-fn a_slot_migration_redirects_a_restore_and_fails_an_export_in_ci() {
-    require!(have_redis());
-    let [seed, target, source] = start_redis_cluster();
-
-    // The keys with the hash tag `{foo}` are in slot 12182.
-    source.request("SET {foo}old 1");
-    target.request(&format!("CLUSTER SETSLOT 12182 IMPORTING {}", source.text("CLUSTER MYID")));
-    source.request(&format!("CLUSTER SETSLOT 12182 MIGRATING {}", target.text("CLUSTER MYID")));
-
-    // A new key goes to the target. A key that the source still has must be replaced there.
-    let requests = String::from_utf8(encode_pipeline("SET {foo}new 2; SET {foo}old 3")).unwrap();
-    seed.restore(&requests).expect(0, "", "keys written: 2 (replaced: 1)…");
-    assert_eq!(target.request("KEYS *"), Response::Array(vec![Response::Bulk("{foo}new".into())]));
-    assert_eq!(source.text("GET {foo}old"), "3");
-
-    seed.export().expect(1, "…", "…the export is incomplete…slots are migrating…");
-}
-
-#[test]
-#[ignore = "starts a Redis Cluster"]
-fn a_master_that_is_down_fails_an_export_and_a_restore_in_ci() {
-    require!(have_redis());
-    let [seed, other, lost] = start_redis_cluster();
-    let backup = numbered_backup();
-    seed.restore(&backup).success();
-
-    let lost_keys = lost.key_count();
-    let lost_address = format!("127.0.0.1:{}", lost.redis.port);
-    drop(lost);
-
-    let export = seed.export();
-    export.expect(1, "…", &format!("…It is missing the keys of the master {lost_address}…"));
-    assert!(!export.stdout.contains("kvstore-export-ends"));
-
-    let written = KEY_COUNT - lost_keys;
-    let summary = format!("keys written: {written} …{lost_keys} keys, …{lost_address} is unavail…");
-    other.restore(&backup).expect(1, "", &summary);
-}
-
-#[test]
-fn a_redis_replica_is_exported_only_while_it_is_in_sync() {
-    require!(have_redis());
-    let master = Redis::start(&["--repl-diskless-sync", "no"]);
-    RawConnection::connect(master.port).set("colour", "blue");
-
-    let replica = Redis::start(&["--replicaof", "127.0.0.1", &free_port().to_string()]);
-    let export = || run_kvstore(format!("export 127.0.0.1:{}", replica.port));
-    export().expect(1, "…", "…this replica is not in sync…");
-
-    let mut connection = RawConnection::connect(replica.port);
-    connection.check(&format!("REPLICAOF 127.0.0.1 {} -> +OK", master.port));
-    wait_until("the replica is in sync", || connection.info("master_link_status") == "up");
-    export().expect(0, "…blue…", "exported 1 keys…");
-}
-
-/// Stores `count` values of 100 kB, and then limits Redis to what it uses plus `spare_bytes`.
-fn fill_redis(redis: &Redis, count: usize, spare_bytes: i64) -> RawConnection {
-    let mut connection = RawConnection::connect(redis.port);
-    for number in 0..count {
-        connection.set(format!("page:{number}"), "x".repeat(100_000));
-    }
-
-    let limit = connection.info_number("used_memory") as i64 + spare_bytes;
-    connection.check(&format!("CONFIG SET maxmemory {limit} -> +OK"));
-    connection
-}
-
-fn restore_into(port: u16, backup: impl AsRef<[u8]>) -> Output {
-    run(&mut kvstore(format!("client 127.0.0.1:{port}")), backup)
-}
-
-#[test]
-fn an_export_does_not_make_redis_evict_keys() {
-    require!(have_redis());
-    let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
-    let mut connection = fill_redis(&redis, 50, 1_000_000);
-
-    run_kvstore(format!("export 127.0.0.1:{}", redis.port)).expect(0, "…", "exported 50 keys…");
-    assert_eq!(connection.info_number("evicted_keys"), 0);
-}
-
-#[test]
-fn an_export_reports_evicted_keys_and_its_backup_still_restores() {
-    require!(have_redis());
-    let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
-    let mut connection = fill_redis(&redis, 50, 1_000_000);
-
-    // The export blocks on its full pipe, while another client makes Redis evict keys.
-    let mut export = spawn(&mut kvstore(format!("export 127.0.0.1:{}", redis.port)));
-    let mut first_byte = [0];
-    export.stdout.as_mut().unwrap().read_exact(&mut first_byte).unwrap();
-    connection.check("CONFIG SET maxmemory 4mb -> +OK");
-    wait_until("Redis evicts keys", || connection.info_number("evicted_keys") > 0);
-
-    let export = Output::wait_for(export);
-    export.expect(1, "…", "…keys that the server evicted meanwhile…");
-
-    let server = Server::start(&[]);
-    restore_into(server.port, [&first_byte, export.stdout.as_bytes()].concat()).success();
-}
-
-#[test]
-fn a_full_redis_is_exported_with_its_expiry_times() {
-    require!(have_redis());
-    let redis = Redis::start(&[]);
-    RawConnection::connect(redis.port).check("SET session v PXAT 9999999999000 -> +OK");
-    fill_redis(&redis, 10, -500_000).check("SET more v -> -OOM…");
-
-    let export = run_kvstore(format!("export 127.0.0.1:{}", redis.port));
-    export.expect(0, "…PXAT\r\n$13\r\n999999999…", "exported 11 keys…");
-}
-
-#[test]
-fn a_restore_reports_that_redis_has_evicted_keys() {
-    require!(have_redis());
-    let (source, mut connection) = start_and_connect(&[]);
-    for number in 0..30 {
-        connection.set(format!("page:{number}"), "x".repeat(100_000));
-    }
-    let backup = run_kvstore(format!("export localhost {}", source.port)).success();
-
-    let redis = Redis::start(&["--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru"]);
-    restore_into(redis.port, backup).expect(1, "", "keys written: 30 …the server evicted … keys…");
-}
-
-#[test]
-fn a_restore_into_an_old_redis_names_the_version_that_it_needs() {
-    let old_redis = listen(|stream| {
-        let mut stream = BufReader::new(stream);
-        while let Ok(Response::Array(request)) = Response::read(&mut stream) {
-            let is_info = request[0] == Response::Bulk("INFO".into());
-            let reply = if request.contains(&Response::Bulk("PXAT".into())) {
-                "-ERR syntax error\r\n"
-            } else if is_info {
-                "$20\r\nredis_version:6.0.16\r\n"
-            } else {
-                "+OK\r\n"
-            };
-            stream.get_mut().write_all(reply.as_bytes()).unwrap();
-        }
-    });
-
-    let output = restore_into(old_redis, encode_pipeline("SET a 1; SET b 2 PXAT 9999999999999"));
-    output.expect(1, "", "keys written: 1 …'b'…need Redis 6.2 or later…has version 6.0.16\n");
 }

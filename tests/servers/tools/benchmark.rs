@@ -1,0 +1,207 @@
+//! `kvstore bench` sends the load that it is asked for, and reports what it has measured. It hides
+//! no stall, and counts no wrong reply as a success.
+
+use std::process::{Child, Command};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::common::{
+    Output, Redis, Server, assert_like, have_redis, kvstore, measure_with_retries, require, run,
+    signal, spawn, wait_until,
+};
+
+#[test]
+fn a_bench_writes_its_keys_and_reports_what_it_measured() {
+    // Low enough for a debug build on a busy machine.
+    const REQUESTS_PER_SECOND_MIN: f64 = 100.0;
+
+    let server = Server::with_password("secret", &[]);
+    let options = "--seconds 1 --keys 500 --connections 3 --pipeline 7 --reads 30";
+
+    let table = run(bench(&server, options).env("KVSTORE_PASSWORD", "secret"), "").success();
+
+    let load = "3 connections, pipeline 7, values of 64 bytes, 500 keys, 30% reads, closed loop";
+    assert_like(&table, format!("{load}, 1 x 1 s\n…"));
+
+    let reads = find_row(&table, &server.address(), "GET");
+    let writes = find_row(&table, &server.address(), "SET");
+    for row in [&reads, &writes] {
+        assert!(row.requests_per_second > REQUESTS_PER_SECOND_MIN, "{table}");
+        assert!([row.p50_us, row.p99_us, row.p999_us, row.max_us].is_sorted(), "{table}");
+    }
+
+    let total = reads.requests_per_second + writes.requests_per_second;
+    let read_share = reads.requests_per_second / total;
+    assert!((0.2..0.4).contains(&read_share), "{read_share} of the requests were reads");
+
+    server.connect().check("AUTH secret; DBSIZE; STRLEN key:000000000499 -> +OK; :500; :64");
+}
+
+/// A stall of 0.6 s in 4 s delays 15 % of the requests. If a request became due only after the
+/// reply to the previous one, just two of 400 would show the stall. That mistake is known as
+/// *coordinated omission*.
+#[test]
+fn a_fixed_rate_bench_charges_a_stall_to_every_request_that_it_delayed() {
+    const STALL: Duration = Duration::from_millis(600);
+    const P99_US_MIN: f64 = 400_000.0;
+    const P50_US_MAX: f64 = 300_000.0;
+
+    let options = "--seconds 4 --keys 10 --connections 2 --rate 100 --reads 100";
+
+    measure_with_retries(
+        "the rate is kept, and the 99th percentile shows the stall, but the median does not",
+        || measure_stalled_reads(options, STALL),
+        |reads| {
+            let keeps_the_rate = (95.0..102.0).contains(&reads.requests_per_second);
+            keeps_the_rate && reads.p99_us > P99_US_MIN && reads.p50_us < P50_US_MAX
+        },
+    );
+}
+
+#[test]
+fn a_bench_spreads_over_nodes_and_prints_json() {
+    const ROUND_COUNT: u64 = 2;
+    // Half of the default for `--connections`.
+    const CONNECTIONS_PER_NODE: u64 = 25;
+
+    let first = Server::start(&[]);
+    let second = Server::start(&[]);
+    let load = format!("--seconds 1 --rounds {ROUND_COUNT} --keys 10 --rate 500");
+    let options = format!("{load} --json --also {}", second.address());
+
+    let printed = run(&mut bench(&first, &options), "").success();
+
+    let report: Value = serde_json::from_str(&printed).unwrap();
+    let rounds = report[0]["total"]["requests_per_second"].as_array().unwrap();
+    assert_eq!(rounds.len() as u64, ROUND_COUNT, "{report}");
+    assert!(rounds[0].as_f64().unwrap() > 0.0, "{report}");
+
+    // One more connection has written the keys, and another one asks for this number.
+    for node in [first, second] {
+        let connections = node.connect().info_number("total_connections_received");
+        assert_eq!(connections, ROUND_COUNT * CONNECTIONS_PER_NODE + 2);
+    }
+}
+
+#[test]
+#[ignore = "compares with a real Redis"]
+fn a_bench_compares_with_a_real_redis() {
+    // Printed instead of a ratio if the difference may be noise.
+    const INCONCLUSIVE: &str = "~";
+    // The table rounds its figures to whole numbers, which changes the ratio of two small ones.
+    const ROUNDING_ERROR_MAX: f64 = 0.1;
+
+    require!(have_redis());
+    let server = Server::start(&[]);
+    let redis = Redis::start(&[]);
+    let redis_address = format!("127.0.0.1:{}", redis.port);
+    let options = format!("--seconds 1 --rounds 2 --keys 100 --reads 0 --compare {redis_address}");
+
+    let table = run(&mut bench(&server, &options), "").success();
+
+    let ours = find_figures(&table, &server.address(), "SET");
+    let theirs = find_figures(&table, &redis_address, "SET");
+    let ratios = find_cells(&table, "ratio", "SET");
+    assert_eq!(ratios.len(), ours.len(), "{table}");
+
+    for (column, ratio) in ratios.into_iter().enumerate() {
+        if ratio != INCONCLUSIVE {
+            let shown: f64 = ratio.parse().unwrap();
+            let computed = ours[column] / theirs[column];
+            assert!((shown / computed - 1.0).abs() < ROUNDING_ERROR_MAX, "{table}");
+        }
+    }
+}
+
+#[test]
+fn a_bench_with_a_wrong_password_prints_no_figures() {
+    let server = Server::with_password("secret", &[]);
+
+    let output = run(bench(&server, "--seconds 1").env("KVSTORE_PASSWORD", "wrong"), "");
+
+    output.expect(1, "", "…rejected the password…");
+}
+
+/// A server that refuses every write replies quickly, and would look fast if only replies counted.
+#[test]
+fn a_bench_ends_with_the_reason_when_a_request_is_refused() {
+    let server = Server::start(&["--max-memory", "1MiB"]);
+    let running = start_bench(&server, "--seconds 60 --keys 20 --connections 2");
+
+    server.fill_memory();
+
+    Output::wait_for(running).expect(1, "… SET …", "… refused a request: OOM …");
+}
+
+#[test]
+fn a_bench_ends_when_another_client_writes_its_keys() {
+    let server = Server::start(&[]);
+    let running = start_bench(&server, "--keys 1 --seconds 20 --connections 1 --reads 100");
+
+    server.connect().set("key:000000000000", "other");
+
+    let reason = "…returned a value that the benchmark did not write: $5…";
+    Output::wait_for(running).expect(1, "…", reason);
+}
+
+/// Returns a command that runs `kvstore bench` against `server`.
+fn bench(server: &Server, options: &str) -> Command {
+    kvstore(format!("bench 127.0.0.1 {} {options}", server.port))
+}
+
+/// Starts a benchmark, and waits until it has written its keys and has begun to read them.
+fn start_bench(server: &Server, options: &str) -> Child {
+    let running = spawn(&mut bench(server, options));
+    wait_until("the load runs", || server.connect().info_number("keyspace_hits") > 10);
+    running
+}
+
+/// Runs a benchmark against a new server, pauses that server once for `stall`, and returns the
+/// results for `GET`.
+fn measure_stalled_reads(options: &str, stall: Duration) -> Row {
+    let server = Server::start(&[]);
+    let running = start_bench(&server, options);
+
+    signal(server.pid(), "STOP");
+    thread::sleep(stall);
+    signal(server.pid(), "CONT");
+
+    let table = Output::wait_for(running).success();
+    find_row(&table, &server.address(), "GET")
+}
+
+/// The throughput and the latencies of one command on one server.
+#[derive(Debug)]
+struct Row {
+    requests_per_second: f64,
+    p50_us: f64,
+    p99_us: f64,
+    p999_us: f64,
+    max_us: f64,
+}
+
+fn find_row(table: &str, address: &str, command: &str) -> Row {
+    let figures = find_figures(table, address, command);
+    let [requests_per_second, p50_us, p99_us, p999_us, max_us] = figures[..] else {
+        panic!("the table has other columns:\n{table}");
+    };
+    Row { requests_per_second, p50_us, p99_us, p999_us, max_us }
+}
+
+/// Like [`find_cells`], for a row of numbers.
+fn find_figures(table: &str, address: &str, command: &str) -> Vec<f64> {
+    find_cells(table, address, command).iter().map(|cell| cell.parse().unwrap()).collect()
+}
+
+/// Returns the remaining cells of the row that begins with `label` and `command`.
+fn find_cells<'a>(table: &'a str, label: &str, command: &str) -> Vec<&'a str> {
+    for line in table.lines() {
+        let cells: Vec<&str> = line.split_whitespace().collect();
+        if cells.starts_with(&[label, command]) {
+            return cells[2..].to_vec();
+        }
+    }
+    panic!("no row {label} {command} in\n{table}");
+}

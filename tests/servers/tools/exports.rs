@@ -1,0 +1,126 @@
+//! `kvstore export` writes every key with its expiry time. If it cannot, it saves what it can read,
+//! says what is missing, and fails, so that an incomplete backup never passes for a complete one.
+
+use std::io::Read;
+use std::process::Child;
+
+use super::datasets::{fill, numbered_keys};
+use crate::common::{
+    FAST_ELECTIONS, Node, Output, Server, Terminal, assert_like, export, kvstore, spawn,
+    start_and_connect, wait_until,
+};
+
+/// With separate reads, a write between them would pair the old value with the new expiry time.
+#[test]
+fn an_export_reads_each_value_together_with_its_expiry() {
+    const PERMANENT_KEY_COUNT: usize = 1_000;
+    // Far fewer than one for each key, because the export reads the keys in batches.
+    const COMMANDS_MAX: u64 = 100;
+
+    let (server, mut connection) = start_and_connect(&[]);
+    fill(&server, &numbered_keys(PERMANENT_KEY_COUNT, b"it"));
+    connection.check("SET session v PXAT 9999999999999 -> +OK");
+    let commands_before = connection.info_number("total_commands_processed");
+
+    let backup = export(&server, "").success();
+
+    let commands = connection.info_number("total_commands_processed") - commands_before;
+    assert!(commands < COMMANDS_MAX, "the export sent {commands} commands");
+    assert_eq!(backup.matches("\r\nSET\r\n").count(), PERMANENT_KEY_COUNT + 1);
+    assert_eq!(backup.matches("\r\nPXAT\r\n$13\r\n9999999999999\r\n").count(), 1);
+}
+
+/// The export reads with this command.
+#[test]
+fn mgetpxat_returns_each_value_and_its_expiry_time() {
+    let (_server, mut connection) = start_and_connect(&[]);
+    connection.check("SET session v PXAT 9999999999999; SET permanent it -> +OK; +OK");
+
+    let request = "MGETPXAT session permanent missing";
+    let reply = "['v', :9999999999999, 'it', :-1, nil, :-2]";
+    connection.check(&format!("{request} -> {reply}"));
+    connection.check(&format!("MULTI; {request}; EXEC -> +OK; +QUEUED; [{reply}]"));
+}
+
+/// While the export waits for a slow reader, the server may close its connection as idle.
+#[test]
+fn an_export_survives_a_reader_that_pauses() {
+    let server = Server::start(&["--idle-timeout", "1"]);
+    let blocked = start_blocked_export(&server);
+
+    wait_until("the export's connection times out", || {
+        server.connect().info_number("connected_clients") == 1
+    });
+
+    Output::wait_for(blocked).expect(0, "…", "…exported 2000 keys in …");
+}
+
+#[test]
+fn an_export_reports_that_it_is_incomplete_if_the_server_dies() {
+    let mut server = Server::start(&[]);
+    let blocked = start_blocked_export(&server);
+
+    server.kill();
+
+    Output::wait_for(blocked).expect(1, "…", "Error: the export is incomplete: …");
+
+    // An export that cannot even connect writes nothing.
+    export(&server, "").expect(1, "", "…");
+}
+
+#[test]
+fn an_export_from_a_failing_disk_saves_readable_keys_and_reports_the_rest() {
+    let node = start_with_failed_write(&[]);
+
+    let output = export(&node, "");
+
+    output.expect(1, "…", "…It is missing 1 keys, 'key3': read-only: …");
+    assert_eq!(output.stdout.matches("\r\nkey").count(), 3, "{}", output.stderr);
+}
+
+#[test]
+fn a_stale_export_from_a_failing_disk_reports_the_raft_entries_that_it_lacks() {
+    let node = start_with_failed_write(&["--raft", FAST_ELECTIONS]);
+
+    let output = export(&node, "--stale");
+
+    let missing = "…It is missing the last 1 entries of the log, because this node cannot write…";
+    output.expect(1, "…", missing);
+    assert_eq!(output.stdout.matches("\r\nkey").count(), 3, "{}", output.stderr);
+}
+
+/// A terminal would change the line ends, and so corrupt the backup.
+#[test]
+fn an_export_refuses_a_terminal() {
+    let server = Server::start(&[]);
+
+    let terminal = Terminal::start_kvstore(&format!("export localhost {}", server.port));
+
+    assert_like(terminal.finish(), "…do not pass -t to docker exec…");
+}
+
+/// Starts an export of 2,000 keys, which is more than a pipe holds. When this returns, the export
+/// has begun, and it blocks until the rest of its output is read.
+fn start_blocked_export(server: &Server) -> Child {
+    fill(server, &numbered_keys(2_000, &[b'x'; 2_000]));
+    let mut child = spawn(&mut kvstore(format!("export 127.0.0.1 {}", server.port)));
+
+    let mut beginning = [0; 1_000];
+    child.stdout.as_mut().unwrap().read_exact(&mut beginning).unwrap();
+    assert!(beginning.starts_with(b"*3\r\n$6\r\nCLIENT\r\n$"));
+    child
+}
+
+/// Starts a node that has stored `key0` to `key2`, and whose disk has failed while writing `key3`.
+fn start_with_failed_write(options: &[&str]) -> Node {
+    let node = Node::small_disk().with(options).start();
+    let mut connection = node.connect();
+
+    // Four of these values fit neither in the log nor in a snapshot.
+    let value = "v".repeat(10_000);
+    for number in 0..3 {
+        connection.set(format!("key{number}"), &value);
+    }
+    connection.check(&format!("SET key3 {value} -> -…outcome unknown…"));
+    node
+}
