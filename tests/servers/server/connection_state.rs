@@ -1,19 +1,21 @@
-//! Commands that set up or change the state of a connection, checked reply by reply: `HELLO`,
-//! `AUTH`, `RESET` and `MULTI`.
+//! `HELLO`, `AUTH`, `CLIENT`, `RESET` and `MULTI` change the state of a connection as they do in
+//! Redis. Client libraries send them unasked, and depend on the exact replies.
 
-use crate::common::*;
+use super::authentication::{NOAUTH, WRONGPASS};
+use crate::common::{MIB, Server, assert_like, encode_pipeline, resident_bytes, start_and_connect};
 
-/// The reply to `HELLO 3`: a map of four texts, two numbers and an empty list.
+/// The reply to `HELLO 3`: a map of four strings, two numbers and an empty list.
 const HELLO: &str = "{'server', '…', 'version', '…', 'proto', :3, 'id', :…, 'mode', '…', 'role', \
                      '…', 'modules', []}";
-const NOAUTH: &str = "-NOAUTH Authentication required.";
-/// `EXEC` after a command that was refused.
+
+/// The reply to `EXEC` after a command that was refused.
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 
 #[test]
 fn each_handshake_command_gets_the_expected_reply() {
-    let (server, mut conn) = start_and_connect(&[]);
-    conn.check(&format!(
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    connection.check(&format!(
         "CLIENT SETINFO LIB-NAME x; CLIENT GETNAME           -> +OK; nil
          HELLO 3 AUTH default any SETNAME me; CLIENT GETNAME -> {HELLO}; 'me'
          # RESP3's null, also inside arrays: redis-py would wait for ever for the bytes of a `$-1`.
@@ -23,24 +25,31 @@ fn each_handshake_command_gets_the_expected_reply() {
          # RESET goes back to RESP2, without a name.
          RESET; GET nobody; CLIENT GETNAME -> +RESET; nil; nil"
     ));
-    // Two connections have two numbers, and keep them.
-    let id = conn.query("CLIENT ID");
+}
+
+#[test]
+fn each_connection_has_its_own_id_and_keeps_it() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    let id = connection.query("CLIENT ID");
+
     assert_ne!(server.connect().query("CLIENT ID"), id);
-    assert_eq!(conn.query("CLIENT ID"), id);
+    assert_eq!(connection.query("CLIENT ID"), id);
 }
 
 #[test]
 fn the_handshake_works_with_a_password() {
     let server = Server::with_password("two words", &[]);
-    let mut conn = server.connect();
+    let mut connection = server.connect();
+
     for command in ["PING", "MULTI", "EXEC", "DISCARD", "UNWATCH"] {
-        assert_eq!(conn.query(command), NOAUTH, "{command}");
+        assert_eq!(connection.query(command), NOAUTH, "{command}");
     }
-    conn.check(&format!(
+    connection.check(&format!(
         "HELLO 3 -> -NOAUTH HELLO must be called with the client already authenticated…
-         # A wrong one changes neither the protocol nor the name.
+         # A HELLO with a wrong password changes neither the protocol nor the name.
          HELLO 3 AUTH default wrong SETNAME me; GET k -> -WRONGPASS …; {NOAUTH}
-         AUTH somebody 'two words' -> -WRONGPASS invalid username-password pair or user is disabled.
+         AUTH somebody 'two words'                    -> {WRONGPASS}
          AUTH 'two words'                             -> +OK
          MGET k; CLIENT GETNAME; EXEC                 -> [nil]; nil; -ERR EXEC without MULTI
          RESET; GET k                                 -> +RESET; {NOAUTH}
@@ -50,107 +59,161 @@ fn the_handshake_works_with_a_password() {
 
 #[test]
 fn a_client_that_wants_no_replies_gets_none() {
-    let (_server, mut conn) = start_and_connect(&[]);
-    let requests = "CLIENT REPLY SKIP; SET k 1; GET k; CLIENT REPLY OFF; SELECT 3; SET k 2; \
-                    nonsense; CLIENT REPLY SKIP; GET k; CLIENT REPLY ON; GET k";
-    conn.assert_reply(encode_pipeline(requests), "$1\r\n1\r\n+OK\r\n$1\r\n2\r\n");
-    conn.assert_reply(
-        encode_pipeline("CLIENT REPLY SKIP; CLIENT REPLY SKIP; GET none; GET k"),
-        "$1\r\n2\r\n",
-    );
-    conn.check("CONFIG GET databases -> ['databases', '16']");
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    // SKIP drops one reply.
+    let skipping = "CLIENT REPLY SKIP; SET k 1; GET k";
+    // OFF drops all replies until ON, even errors. A SKIP in between does not end it.
+    let silent = "CLIENT REPLY OFF; SELECT 3; SET k 2; nonsense; CLIENT REPLY SKIP; GET k";
+    let requests = encode_pipeline(&format!("{skipping}; {silent}; CLIENT REPLY ON; GET k"));
+    connection.assert_reply(requests, "$1\r\n1\r\n+OK\r\n$1\r\n2\r\n");
+
+    // A SKIP takes effect even if it is itself the skipped request.
+    let requests = encode_pipeline("CLIENT REPLY SKIP; CLIENT REPLY SKIP; GET none; GET k");
+    connection.assert_reply(requests, "$1\r\n2\r\n");
+
+    // No stray reply is left on the connection.
+    connection.check("CONFIG GET databases -> ['databases', '16']");
 }
 
-/// fred connects this way: it sends an inline `HELLO 3`, and then arrays.
+/// The library fred connects this way: it sends `HELLO 3` as a line, and then RESP arrays.
 #[test]
 fn an_inline_hello_switches_the_connection_to_resp() {
+    const HELLO_LINES: [&str; 4] = [
+        "HELLO 3\r\n",
+        "hello 3\n",
+        "\r\nHeLLo  3 \r\n",
+        "HELLO 3 AUTH default any SETNAME me\r\n",
+    ];
+
     let server = Server::start(&[]);
-    for hello in
-        ["HELLO 3\r\n", "hello 3\n", "\r\nHeLLo  3 \r\n", "HELLO 3 AUTH default any SETNAME me\r\n"]
-    {
-        let mut conn = server.connect();
-        conn.send([hello.as_bytes(), &encode_pipeline("GET nobody")].concat());
-        assert_like(conn.read_reply() + &conn.read_reply(), format!("{HELLO}_"));
-        conn.set("k", "a\r\nb");
-        // From here on there are only arrays: a line is no request.
-        let refusal = "-ERR Protocol error: expected '*', got 'H'\r\n";
-        assert_eq!(conn.send_and_read_to_end("HELLO 3\r\n"), refusal);
+
+    for hello_line in HELLO_LINES {
+        let mut connection = server.connect();
+        connection.send([hello_line.as_bytes(), &encode_pipeline("GET nobody")].concat());
+        assert_like(connection.read_reply(), HELLO);
+        assert_eq!(connection.read_reply(), "_");
+        connection.set("k", "a\r\nb");
+
+        // From now on, the server accepts only arrays.
+        let refusal = connection.send_and_read_to_end("HELLO 3\r\n");
+        assert_eq!(refusal, "-ERR Protocol error: expected '*', got 'H'\r\n");
     }
-    // In two pieces, with a wrong version, and without one.
-    let mut conn = server.connect();
-    conn.send("HEL");
-    conn.assert_reply("LO 4\r\n", "-NOPROTO unsupported protocol version\r\n");
-    conn.check("GET nobody -> nil");
+}
+
+#[test]
+fn an_inline_hello_with_a_wrong_version_or_none_selects_resp2() {
+    let server = Server::start(&[]);
+
+    // The line may arrive in two pieces.
+    let mut connection = server.connect();
+    connection.send("HEL");
+    connection.assert_reply("LO 4\r\n", "-NOPROTO unsupported protocol version\r\n");
+    connection.check("GET nobody -> nil");
+
     server.connect().assert_reply("hello\n", "*14\r\n$6\r\nserver\r\n");
-    // Only a first line is taken so, and only that word.
+}
+
+#[test]
+fn only_a_hello_command_on_the_first_line_switches_to_resp() {
+    let server = Server::start(&[]);
+
     server.connect().assert_reply("PING\nHELLO 3\n", "PONG\nERROR use RESP\n");
+
     let unknown =
         "ERROR unknown command 'HELLOS', with args beginning with: '3' (Did you mean HELLO?)\n";
     server.connect().assert_reply("HELLOS 3\n", unknown);
-    assert_like(server.connect().send_and_read_to_end("HELLO a/ HTTP/1.1\r\n"), "HTTP/1.1 400 …");
+
+    let response = server.connect().send_and_read_to_end("HELLO a/ HTTP/1.1\r\n");
+    assert_like(response, "HTTP/1.1 400 …");
 }
 
 #[test]
 fn an_inline_hello_works_with_a_password() {
     let server = Server::with_password("secret", &[]);
-    // Without the right one, the conversation is in RESP, too, and AUTH can follow.
-    let later = format!("GET k; AUTH secret; GET k -> {NOAUTH}; +OK; nil");
-    for (hello, reply, transcript) in [
-        ("HELLO 3 AUTH default secret\r\n", HELLO, "GET k -> _"),
-        ("hello 3\r\n", "-NOAUTH HELLO must be called…", &later),
-        ("HELLO 3 AUTH default x\r\n", "-WRONGPASS …", &later),
+
+    let mut connection = server.connect();
+    connection.send("HELLO 3 AUTH default secret\r\n");
+    assert_like(connection.read_reply(), HELLO);
+    connection.check("GET k -> _");
+
+    // Without the right password, the connection still switches to RESP, and AUTH can follow.
+    for (hello_line, refusal) in [
+        ("hello 3\r\n", "-NOAUTH HELLO must be called…"),
+        ("HELLO 3 AUTH default x\r\n", "-WRONGPASS …"),
     ] {
-        let mut conn = server.connect();
-        conn.send(hello);
-        assert_like(conn.read_reply(), reply);
-        conn.check(transcript);
+        let mut connection = server.connect();
+        connection.send(hello_line);
+        assert_like(connection.read_reply(), refusal);
+        connection.check(&format!("GET k; AUTH secret; GET k -> {NOAUTH}; +OK; nil"));
     }
-    // The limits before the password hold for it as for every other request.
-    let long = format!("HELLO {}", "x".repeat(20_000));
-    assert_like(server.connect().send_and_read_to_end(long), "…Authentication required.…");
+
+    // Like every request before the password, the line may have at most 16 KiB.
+    let too_long = format!("HELLO {}", "x".repeat(20_000));
+    assert_like(server.connect().send_and_read_to_end(too_long), "…Authentication required.…");
 }
 
 #[test]
 fn each_transaction_command_gets_the_expected_reply() {
-    let (server, mut conn) = start_and_connect(&[]);
-    let (queued, not_inside) = ("+QUEUED; ".repeat(5), "Command not allowed inside a transaction");
-    conn.check(&format!(
+    const NOT_ALLOWED: &str = "-ERR Command not allowed inside a transaction";
+
+    let (server, mut connection) = start_and_connect(&[]);
+
+    connection.check(&format!(
         "SET n 1 -> +OK
          MULTI; INCR n; SET n x NX; APPEND n 5; GET n; DEL n; EXEC -> \
-             +OK; {queued}[:2, nil, :2, '25', :1]
+             +OK; +QUEUED; +QUEUED; +QUEUED; +QUEUED; +QUEUED; [:2, nil, :2, '25', :1]
          EXEC; DISCARD; UNWATCH -> -ERR EXEC without MULTI; -ERR DISCARD without MULTI; +OK
          multi; MULTI           -> +OK; -ERR MULTI calls can not be nested
          WATCH k; SET never x   -> -ERR WATCH inside MULTI is not allowed; +QUEUED
-         SHUTDOWN; WAIT 1 0     -> -ERR {not_inside}; +QUEUED
+         SHUTDOWN; WAIT 1 0     -> {NOT_ALLOWED}; +QUEUED
          EXEC                   -> {ABORTED}
          MULTI; NONSENSE        -> +OK; -ERR unknown command 'NONSENSE', with args beginning with:…
          SET never x; EXEC      -> +QUEUED; {ABORTED}
          MULTI; GET; EXEC       -> +OK; -ERR wrong number of arguments for 'get' command; {ABORTED}
-         MULTI; HELLO 3; DISCARD              -> +OK; -ERR {not_inside}; +OK
+         MULTI; HELLO 3; DISCARD              -> +OK; {NOT_ALLOWED}; +OK
          MULTI; SET never x; RESET; GET never -> +OK; +QUEUED; +RESET; nil
          MULTI; EXEC                          -> +OK; []
-         # Written by this client, but before the transaction.
+         # Even the client's own write to a watched key aborts its transaction.
          WATCH n; WATCH ''; SET n 3           -> +OK; +OK; +OK
          MULTI; SET never x; EXEC             -> +OK; +QUEUED; *-1
          MULTI; SET never x; QUIT             -> +OK; +QUEUED; +OK"
     ));
-    assert_eq!(conn.read_to_end(), b"");
+
+    assert_eq!(connection.read_to_end(), b"");
     server.connect().check("MGET n never -> ['3', nil]");
-    server.connect().assert_reply("MULTI\nEXEC\nWATCH k\n", "ERROR use RESP\n".repeat(3));
 }
 
 #[test]
+fn transactions_are_refused_in_the_line_protocol() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    connection.assert_reply("MULTI\nEXEC\nWATCH k\n", "ERROR use RESP\n".repeat(3));
+}
+
+/// The transaction stays open until the client sends `EXEC`, which it may never do.
+#[test]
 fn an_oversized_transaction_is_refused_and_its_memory_is_freed() {
-    let server = Server::start(&[]);
-    let (mut conn, value) = (server.connect(), vec![b'x'; MIB]);
-    conn.check("MULTI -> +OK");
-    let mut queue = || conn.call(&[b"SET", b"never", &value]);
-    // The buffers have their size after the first.
-    assert_eq!(queue(), "+QUEUED");
-    let before = resident_bytes(server.pid());
-    (0..62).for_each(|_| assert_eq!(queue(), "+QUEUED"));
-    assert_like(queue() + &queue(), "…64 MiB, or a million keys (not stored)…");
-    let grown = resident_bytes(server.pid()).saturating_sub(before);
-    assert!(grown < 16 << 20, "64 MiB were queued and refused, memory grew by {grown} bytes");
-    conn.check(&format!("EXEC; DBSIZE -> {ABORTED}; :0"));
+    // A quarter of what is queued.
+    const GROWTH_BYTES_MAX: u64 = 16 * MIB as u64;
+
+    let (server, mut connection) = start_and_connect(&[]);
+    let value = vec![b'x'; MIB];
+    let request: [&[u8]; 3] = [b"SET", b"never", &value];
+    connection.check("MULTI -> +OK");
+
+    // The first request grows the connection's buffers, so measure after it.
+    assert_eq!(connection.call(&request), "+QUEUED");
+    let resident_before = resident_bytes(server.pid());
+
+    // A transaction may have 64 MiB, so 63 values fit, and one of the next two is refused.
+    for _ in 2..=63 {
+        assert_eq!(connection.call(&request), "+QUEUED");
+    }
+    let last_replies = [connection.call(&request), connection.call(&request)];
+    assert_like(last_replies.concat(), "…64 MiB, or a million keys (not stored)…");
+
+    let growth = resident_bytes(server.pid()).saturating_sub(resident_before);
+    assert!(growth < GROWTH_BYTES_MAX, "the refused transaction still uses {growth} bytes");
+    connection.check(&format!("EXEC; DBSIZE -> {ABORTED}; :0"));
 }

@@ -1,6 +1,8 @@
 //! The server's protocols and limits, how it starts and stops, and what its replies guarantee.
 
+mod authentication;
 mod connection_state;
+mod connections;
 mod help;
 mod latency;
 mod limits;

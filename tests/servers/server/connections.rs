@@ -1,0 +1,376 @@
+//! Each connection costs a thread, a file descriptor and buffers. The server limits their number,
+//! closes those that stall, and survives when the system has no more threads or descriptors.
+
+use std::fs::{self, Permissions};
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kvstore::config::Configuration;
+use tempfile::TempDir;
+
+use super::authentication::connect_and_authenticate;
+use crate::common::{
+    MIB, RawConnection, Server, WAIT_TIMEOUT, assert_like, binary, command_from, count_descriptors,
+    cpu_time, encode_pipeline, have, have_proc, require, resident_bytes, run, serve_in_process,
+    skip, start_and_connect, wait_until,
+};
+
+/// Monitoring requests are still served, or a full server would look dead.
+#[test]
+fn a_connection_beyond_the_limit_gets_one_reply_and_is_closed() {
+    let server = Server::start(&["--max-connections", "3"]);
+    let mut admitted = open_connections(&server, 3);
+    for connection in &mut admitted {
+        connection.assert_reply("PING\n", "PONG\n");
+    }
+
+    for _ in 0..5 {
+        let reply = server.connect().send_and_read_to_end(encode_pipeline("PING"));
+        assert_eq!(reply, "-ERR max number of clients reached\r\n");
+    }
+    for (request, reply_start) in [
+        ("PING\n", "ERROR max number of clients reached\n"),
+        ("INFO stats\n", "# Stats\n"),
+        ("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 200 OK\r\n"),
+        ("GET /keys HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 503 "),
+    ] {
+        let replies = server.connect().send_and_read_to_end(format!("{request}PUT k v\n"));
+        assert!(replies.starts_with(reply_start), "{request}: {replies}");
+        assert!(!replies.ends_with("OK\n"), "the PUT after {request} succeeded: {replies}");
+    }
+
+    // The admitted connections still work, and closing one makes room.
+    admitted[0].assert_reply("INFO stats\n", "# Stats\n");
+    drop(admitted.pop());
+    wait_until("a connection is accepted", || server.connect().call_line("PING") == "PONG");
+}
+
+/// Clients could otherwise use up the descriptors that the server needs for its files and peers. It
+/// reserves 32 for those.
+#[test]
+fn the_connection_limit_is_lowered_to_fit_the_descriptors() {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "ulimit -n 100 && exec \"$0\" server 0"]).arg(binary());
+
+    let server = Server::spawn(shell).expect("the server starts");
+
+    let warning = "at most 68 connections instead of 10000, because of the limit on open files";
+    server.wait_for_log(warning);
+    server.connect().check("CONFIG GET maxclients -> ['maxclients', '68']");
+}
+
+#[test]
+fn idle_clients_stay_unless_there_is_an_idle_timeout() {
+    assert!(Configuration::default().idle_timeout.is_zero());
+
+    // The timeout for an incomplete request must not apply between requests.
+    let port = serve_in_process(|configuration| {
+        configuration.limits.partial_request_timeout = Duration::from_millis(50);
+    });
+    let mut without_timeout = RawConnection::connect(port);
+    without_timeout.assert_reply("PING\n", "PONG\n");
+
+    let (_server, mut with_timeout) = start_and_connect(&["--idle-timeout", "1"]);
+    assert_eq!(with_timeout.read_to_end(), b"");
+
+    // This connection has been idle for longer than the one that was just closed.
+    without_timeout.assert_reply("PING\n", "PONG\n");
+}
+
+#[test]
+fn a_stalled_request_times_out_but_a_slow_one_does_not() {
+    const TIMEOUT: Duration = Duration::from_millis(400);
+
+    let port =
+        serve_in_process(|configuration| configuration.limits.partial_request_timeout = TIMEOUT);
+
+    for partial_request in ["GET", "*2\r\n$3\r\nGET\r\n$5\r\nab", "\r"] {
+        let mut connection = RawConnection::connect(port);
+        let started_at = Instant::now();
+        connection.send("\n");
+
+        let reply = connection.send_and_read_to_end(partial_request);
+
+        assert_eq!(reply, "");
+        assert!(started_at.elapsed() >= TIMEOUT / 2, "closed too early: {partial_request:?}");
+    }
+
+    // This request takes longer than the timeout, but none of its pauses does.
+    let mut connection = RawConnection::connect(port);
+    send_slowly(&mut connection, "PUT k slow\n", TIMEOUT / 8);
+    connection.expect("OK\n");
+}
+
+/// A client could otherwise hold on to a large buffer by sending a byte now and then.
+#[test]
+fn the_request_timeout_covers_the_whole_request() {
+    const TIMEOUT: Duration = Duration::from_millis(600);
+
+    let port = serve_in_process(|configuration| configuration.limits.request_timeout = TIMEOUT);
+    let mut connection = RawConnection::connect(port);
+    let partial_request = format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}", " ".repeat(900));
+
+    let started_at = Instant::now();
+    send_slowly(&mut connection, &partial_request, TIMEOUT / 40);
+
+    assert_eq!(connection.read_to_end(), b"");
+    let elapsed = started_at.elapsed();
+    assert!((TIMEOUT..WAIT_TIMEOUT).contains(&elapsed), "closed after {elapsed:?}");
+}
+
+/// The unread replies block the server's writes. If it then stopped reading, the client's writes
+/// would block too, and each side would wait for the other.
+#[test]
+fn a_long_pipeline_sent_before_reading_does_not_deadlock() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    // These are 2.2 MB of requests, and 1 GB of replies.
+    check_long_pipeline(&mut connection, 100_000, &"v".repeat(10_000));
+
+    // These are 22 MB of requests, and 17 MB of replies. The replies to one read do not fill the
+    // write buffer, so the server has no unexecuted request left when its write blocks.
+    check_long_pipeline(&mut connection, 1_000_000, &"v".repeat(10));
+}
+
+#[test]
+fn a_client_that_does_not_read_is_closed() {
+    let port = serve_in_process(|configuration| {
+        configuration.limits.write_timeout = Duration::from_millis(500);
+        configuration.limits.unread_bytes_max = MIB;
+    });
+    let mut connection = RawConnection::connect(port);
+    connection.set("k", vec![b'v'; MIB]);
+    let requests = encode_pipeline("GET k").repeat(1_000);
+
+    // A write times out while the server is not reading, and fails once it has closed the socket.
+    connection.stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
+    wait_until("the connection is closed", || match connection.stream.write_all(&requests) {
+        Ok(()) => false,
+        Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+    });
+
+    RawConnection::connect(port).assert_reply("PING\n", "PONG\n");
+}
+
+/// Refusing whichever request exceeds `--reply-memory` would punish the wrong client.
+#[test]
+fn the_client_with_the_most_unread_replies_is_closed() {
+    const GROWTH_BYTES_MAX: u64 = 60 * MIB as u64;
+
+    let server = Server::with_password("secret", &["--reply-memory", "16MiB"]);
+    let mut observer = connect_and_authenticate(server.port);
+    observer.set("k", vec![b'v'; MIB]);
+    let resident_before = resident_bytes(server.pid());
+
+    // Only one reply of 9 MiB fits in the limit.
+    let mut modest = request_large_reply(&server, 1);
+    let mut greedy = Vec::new();
+    for _ in 0..4 {
+        greedy.push(request_large_reply(&server, 9));
+    }
+
+    wait_until("three are closed", || observer.info_number("closed_for_reply_memory") >= 3);
+    assert!(observer.info_number("reply_memory") <= 16 * MIB as u64);
+    let growth = resident_bytes(server.pid()).saturating_sub(resident_before);
+    assert!(growth < GROWTH_BYTES_MAX, "memory grew by {growth} bytes");
+    modest.expect(format!("*1\r\n$1048576\r\n{}", "v".repeat(MIB)));
+}
+
+#[test]
+fn a_reply_that_exceeds_the_reply_memory_by_itself_becomes_an_error() {
+    const REFUSAL: &str = "-ERR unread replies exceed 16777216 bytes…";
+
+    let server = Server::with_password("secret", &["--reply-memory", "16MiB"]);
+    let mut connection = connect_and_authenticate(server.port);
+    connection.set("k", vec![b'v'; MIB]);
+    connection.set("large", vec![b'v'; 17 * MIB]);
+
+    assert_like(request_large_reply(&server, 40).read_line(), REFUSAL);
+    connection.check(&format!("GET large -> {REFUSAL}"));
+    server.wait_for_log("unread replies exceed --reply-memory");
+
+    // This write has been executed, so its error must not suggest that nothing has changed.
+    let mut connection = connect_and_authenticate(server.port);
+    connection.check("GETDEL large -> -ERR outcome unknown…unread replies exceed…");
+}
+
+/// The node keeps each peer's socket in a table. An entry that outlived its connection would keep
+/// the socket open.
+#[test]
+fn a_closed_peer_connection_leaks_no_file_descriptor() {
+    // The server dials the address in the handshakes, and such a socket is open for a moment.
+    const DIALING_SOCKETS_MAX: usize = 2;
+
+    let (server, mut first_peer) = start_and_connect(&[]);
+    first_peer.query(&format_peer_hello(1));
+    let descriptors_before = count_descriptors(server.pid());
+
+    for node_id in 2..60 {
+        let mut connection = server.connect();
+        connection.query(&format_peer_hello(node_id));
+
+        // The connection continues as another node, as a client, or as the same node.
+        let next_request = match node_id % 3 {
+            0 => format_peer_hello(node_id + 1_000),
+            1 => "RESET".to_string(),
+            _ => format_peer_hello(node_id),
+        };
+        connection.query(&next_request);
+        connection.check("PING -> +PONG");
+    }
+
+    wait_until("the descriptors are free again", || {
+        count_descriptors(server.pid()) <= descriptors_before + DIALING_SOCKETS_MAX
+    });
+}
+
+/// Without a free descriptor, `accept` fails at once, and the client stays in the backlog. A loop
+/// that retried without a pause would use a whole processor.
+#[test]
+fn failing_accepts_neither_spin_nor_end_the_process() {
+    const OBSERVATION_TIME: Duration = Duration::from_secs(1);
+    const CPU_TIME_MAX: Duration = Duration::from_millis(300);
+    // The server logs one line per second.
+    const LOG_LINES_MAX: usize = 3;
+
+    require!(have("prlimit", "util-linux") && have_proc("resources"));
+    let (mut server, mut admitted) = start_and_connect(&[]);
+    admitted.assert_reply("PING\n", "PONG\n");
+
+    set_open_files_limit(&server, count_descriptors(server.pid()));
+    let cpu_time_before = cpu_time(server.pid());
+    let mut waiting = open_connections(&server, 5);
+    server.wait_for_log("cannot accept connections");
+    thread::sleep(OBSERVATION_TIME);
+
+    let cpu_time_used = cpu_time(server.pid()) - cpu_time_before;
+    assert!(cpu_time_used < CPU_TIME_MAX, "the server has used {cpu_time_used:?}");
+    assert!(server.log().matches("cannot accept").count() <= LOG_LINES_MAX);
+    admitted.assert_reply("PING\n", "PONG\n");
+
+    // The waiting clients are served once there are descriptors again.
+    set_open_files_limit(&server, OPEN_FILES_HARD_LIMIT);
+    for connection in &mut waiting {
+        connection.assert_reply("PING\n", "PONG\n");
+    }
+    assert!(server.is_running());
+}
+
+#[test]
+fn a_failed_thread_spawn_closes_only_its_connection() {
+    const SPARE_THREADS: usize = 4;
+    const CONNECTION_COUNT: usize = 12;
+
+    require!(have("setpriv", "util-linux") && have("prlimit", "util-linux"));
+    require!(have_proc("resources"));
+    if fs::metadata("/proc/self").unwrap().uid() != 0 {
+        return skip("only root can start a server as another user");
+    }
+
+    // The limit on threads is per user, and does not apply to root. So the server runs as an unused
+    // user, from a copy of the binary that this user can read.
+    let user_id = 50_000 + std::process::id() % 10_000;
+    let as_user = format!("setpriv --reuid {user_id} --clear-groups");
+    let directory = TempDir::new().unwrap();
+    let program = directory.path().join("kvstore");
+    fs::copy(binary(), &program).unwrap();
+    fs::set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
+    let mut command = command_from(&as_user);
+    command.arg(&program).args(["server", "0"]);
+    let mut server = Server::spawn(command).expect("the server starts");
+
+    let pid = server.pid();
+    let threads_max = fs::read_dir(format!("/proc/{pid}/task")).unwrap().count() + SPARE_THREADS;
+    let mut prlimit = command_from(format!("{as_user} prlimit --pid {pid} --nproc={threads_max}"));
+    run(&mut prlimit, "").success();
+
+    let mut connections = open_connections(&server, CONNECTION_COUNT);
+    let mut served = 0;
+    for connection in &mut connections {
+        if try_ping(connection) {
+            served += 1;
+        }
+    }
+    assert!((1..CONNECTION_COUNT).contains(&served), "{served} connections were served");
+    server.wait_for_log("cannot start a thread");
+
+    drop(connections);
+    wait_until("a new connection gets a thread", || try_ping(&mut server.connect()));
+    assert!(server.is_running());
+}
+
+/// Opens `count` connections, and sends nothing on them.
+fn open_connections(server: &Server, count: usize) -> Vec<RawConnection> {
+    (0..count).map(|_| server.connect()).collect()
+}
+
+/// Sends `text` with a pause after each byte. Stops early if the server closes the connection.
+fn send_slowly(connection: &mut RawConnection, text: &str, pause: Duration) {
+    for byte in text.bytes() {
+        if connection.stream.write_all(&[byte]).is_err() {
+            return;
+        }
+        thread::sleep(pause);
+    }
+}
+
+/// Sends `request_count` requests for `value` before it reads any reply, and checks that all the
+/// replies arrive.
+fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, value: &str) {
+    // While the client does nothing, the server can read the rest of the pipeline.
+    const DELAY_BEFORE_READING: Duration = Duration::from_millis(500);
+
+    connection.set("k", value);
+    connection.send(encode_pipeline("GET k").repeat(request_count));
+    thread::sleep(DELAY_BEFORE_READING);
+
+    let reply_len = format!("${}\r\n{value}\r\n", value.len()).len();
+    let mut received_len = 0;
+    let mut buffer = vec![0; MIB];
+    while received_len < request_count * reply_len {
+        let len = connection.stream.read(&mut buffer).expect("read the replies");
+        assert!(len > 0, "the server closed the connection after {received_len} bytes");
+        received_len += len;
+    }
+    connection.check("PING -> +PONG");
+}
+
+/// Opens a connection that asks for `mib` copies of the value of `k`, which must have 1 MiB. Does
+/// not read the reply.
+fn request_large_reply(server: &Server, mib: usize) -> RawConnection {
+    let mut connection = connect_and_authenticate(server.port);
+    connection.send(encode_pipeline(&format!("MGET{}", " k".repeat(mib))));
+    connection
+}
+
+/// Returns the handshake of an in-memory node with this id.
+fn format_peer_hello(node_id: u64) -> String {
+    format!(
+        "PEER HELLO 2 kvstore {node_id:016x} 0000000000000001 memory 1 localhost:1 eventual - \
+         anyone"
+    )
+}
+
+/// The hard limit that [`set_open_files_limit`] sets. The soft limit can be raised up to this.
+const OPEN_FILES_HARD_LIMIT: usize = 20_000;
+
+/// Changes how many files a running server may have open.
+fn set_open_files_limit(server: &Server, limit: usize) {
+    let pid = server.pid();
+    let prlimit = format!("prlimit --pid={pid} --nofile={limit}:{OPEN_FILES_HARD_LIMIT}");
+    run(&mut command_from(prlimit), "").success();
+}
+
+/// Sends a `PING` on a connection that the server may have closed. Returns whether it is answered.
+fn try_ping(connection: &mut RawConnection) -> bool {
+    let _ = connection.stream.write_all(b"PING\n");
+
+    let mut reply = [0; 8];
+    match connection.stream.read(&mut reply) {
+        Ok(len) => &reply[..len] == b"PONG\n",
+        Err(_) => false,
+    }
+}
