@@ -1,6 +1,6 @@
 //! The layout of `--help`, and the examples in it.
 
-use crate::common::*;
+use crate::common::{assert_like, run_kvstore};
 
 const COLUMNS_MAX: usize = 100;
 
