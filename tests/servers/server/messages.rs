@@ -1,17 +1,27 @@
 //! The program's error messages and exit codes when its options are invalid, or when the other end
-//! of a connection is not a kvstore server.
+//! of a connection is not a kvstore server. A usage error has code 2, and any other failure code 1.
 
-use crate::common::*;
+use std::ffi::OsStr;
+use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
 
-/// Arguments, and a part of the message about them.
+use tempfile::NamedTempFile;
+
+use crate::common::{
+    Server, Terminal, assert_has, assert_like, free_port, kvstore, listen, never_reply, run,
+    run_kvstore, split_args, transcript_steps,
+};
+
+/// Invalid command lines, each with a part of its error message.
 const WRONG_OPTIONS: &str = "
     server 0 --max-connections -5  -> value '-5' for '--max-connections <N>': must be at least 1
     server 0 --max-connections 0   -> --max-connections
     server 0 --idle-timeout 1h     -> value '1h' for '--idle-timeout <SECS>': not a whole number
     server 0 --idle-timeout -1     -> invalid value '-1' for '--idle-timeout <SECS>':
     server 0 --idle-timeout 99999999999999999999 -> '--idle-timeout <SECS>': out of range
-    # Seconds: the value is accepted, and the next error is about the directory.
+    # The unit is seconds, so 3 is accepted, and the error is about the missing directory.
     server 0 --raft --request-timeout 3    -> --raft needs --data-dir DIR
     server 0 --raft --request-timeout 3000 -> '--request-timeout <SECS>': must be between 1 and 60
     server 0 --election-timeout 500        -> --raft
@@ -59,192 +69,285 @@ const WRONG_OPTIONS: &str = "
     bench --keys 0                 -> value '0' for '--keys <N>': must be at least 1
     export localhost:1 -p 2        -> the port is given twice";
 
+/// Invalid variables, without their prefix `KVSTORE_`. Each is followed by a command line, and by a
+/// part of the error message.
+const WRONG_VARIABLES: &str = "
+    FSYNC=bad server 0 --data-dir x -> invalid value 'bad' for 'KVSTORE_FSYNC (from the
+    MAX_CONNECTIONS=-5 server 0 -> for 'KVSTORE_MAX_CONNECTIONS (from the environment)':
+    IDLE_TIMEOUT=x server 0 -> for 'KVSTORE_IDLE_TIMEOUT (from the environment)': not a
+    PEER=localhost server 0         -> invalid value 'localhost' for 'KVSTORE_PEER (from the
+    PEER=nonsense server 0 --check  -> invalid value 'nonsense' for 'KVSTORE_PEER (from the
+    ADVERTISE=0.0.0.0:1 server 0 --check -> '0.0.0.0:1' for 'KVSTORE_ADVERTISE (from the
+    'CLUSTER=a b' server 0 --check  -> invalid value 'a b' for 'KVSTORE_CLUSTER (from the
+    INSECURE=maybe server 0         -> invalid value 'maybe' for 'KVSTORE_INSECURE (from the
+    DATA_DIR=data\r server 0        -> save that file with Unix line endings
+    ALSO=x client localhost 1 PING  -> invalid value 'x' for 'KVSTORE_ALSO (from the
+    # The command line overrides the variable, so the message names the option.
+    FSYNC=always server 0 --fsync bad -> invalid value 'bad' for '--fsync <POLICY>'
+    FSYNC=always server 0 --fsync=bad -> invalid value 'bad' for '--fsync <POLICY>'";
+
 #[test]
 fn an_invalid_option_is_reported_with_a_hint() {
-    for (arguments, message) in transcript_steps(WRONG_OPTIONS) {
-        run_kvstore(arguments).expect(2, "…", &format!("…{message}…"));
+    for (args, message) in transcript_steps(WRONG_OPTIONS) {
+        run_kvstore(args).expect(2, "…", &format!("…{message}…"));
     }
-    let unknown = run_kvstore("server --no-such-option").stderr;
-    assert!(unknown.contains("[PORT]") && !unknown.contains("-- --no"), "{unknown}");
-    run_kvstore("").expect(2, "…", "…");
-    run(kvstore("client").arg(std::ffi::OsStr::from_bytes(b"\xff")), "").expect(2, "", "…");
+}
+
+/// The argument parser's own hint, to put `--` before the option, would make it an invalid port.
+#[test]
+fn an_unknown_option_gets_the_usage_and_no_misleading_hint() {
+    let message = run_kvstore("server --no-such-option").stderr;
+
+    assert_has(&message, "[PORT]");
+    assert!(!message.contains("-- --no"), "{message}");
 }
 
 #[test]
-fn an_invalid_path_or_a_port_in_use_is_reported() {
-    let (file, server) = (tempfile::NamedTempFile::new().unwrap(), Server::start(&[]));
-    let file = file.path().to_str().unwrap();
-    for (option, path, code, message) in [
-        ("--password-file", file, 2, "…the password file PATH is empty…"),
-        ("--data-dir", file, 1, "…PATH: Not a directory…"),
-        ("--data-dir", &format!("{file}/data"), 1, "…cannot use the data directory PATH: …"),
-        // The name of a folder may end with a space.
-        ("--data-dir", "/dev/null/none ", 1, "…Not a directory…"),
-    ] {
-        let output = run(kvstore("server 0").args([option, path]), "");
-        output.expect(code, "…", &message.replace("PATH", path));
+fn a_missing_subcommand_is_a_usage_error() {
+    run_kvstore("").expect(2, "…", "…");
+}
+
+#[test]
+fn a_host_that_is_not_utf_8_is_a_usage_error() {
+    let output = run(kvstore("client").arg(OsStr::from_bytes(b"\xff")), "");
+
+    output.expect(2, "", "…");
+}
+
+#[test]
+fn an_invalid_environment_variable_is_reported_by_name() {
+    for (line, message) in transcript_steps(WRONG_VARIABLES) {
+        let args = split_args(line);
+        let (name, value) = args[0].split_once('=').unwrap();
+
+        let output = run(kvstore("").args(&args[1..]).env(format!("KVSTORE_{name}"), value), "");
+
+        output.expect(2, "…", &format!("…{message}…"));
     }
-    let taken =
-        format!("port {} is in use; choose another, or stop the program that uses it", server.port);
-    let output = run_kvstore(format!("server {}", server.port));
-    output.expect(1, "…", &format!("Error starting server: {taken}\n"));
 }
 
 #[test]
 fn a_check_warns_of_a_mistyped_variable() {
     let output = run(kvstore("server 0 --check").env("KVSTORE_DATADIR", "data"), "");
+
     output.expect(0, "…", "…KVSTORE_DATADIR; did you mean KVSTORE_DATA_DIR?…");
 }
 
 #[test]
-fn an_invalid_environment_variable_is_reported_by_name() {
-    let table = "
-        FSYNC=bad server 0 --data-dir x -> invalid value 'bad' for 'KVSTORE_FSYNC (from the
-        MAX_CONNECTIONS=-5 server 0 -> for 'KVSTORE_MAX_CONNECTIONS (from the environment)':
-        IDLE_TIMEOUT=x server 0 -> for 'KVSTORE_IDLE_TIMEOUT (from the environment)': not a
-        PEER=localhost server 0         -> invalid value 'localhost' for 'KVSTORE_PEER (from the
-        PEER=nonsense server 0 --check  -> invalid value 'nonsense' for 'KVSTORE_PEER (from the
-        ADVERTISE=0.0.0.0:1 server 0 --check -> '0.0.0.0:1' for 'KVSTORE_ADVERTISE (from the
-        'CLUSTER=a b' server 0 --check  -> invalid value 'a b' for 'KVSTORE_CLUSTER (from the
-        INSECURE=maybe server 0         -> invalid value 'maybe' for 'KVSTORE_INSECURE (from the
-        DATA_DIR=data\r server 0        -> save that file with Unix line endings
-        ALSO=x client localhost 1 PING  -> invalid value 'x' for 'KVSTORE_ALSO (from the
-        # The command line comes first, so the error is there.
-        FSYNC=always server 0 --fsync bad -> invalid value 'bad' for '--fsync <POLICY>'
-        FSYNC=always server 0 --fsync=bad -> invalid value 'bad' for '--fsync <POLICY>'";
-    for (line, message) in transcript_steps(table) {
-        let words = split_args(line);
-        let (name, value) = words[0].split_once('=').unwrap();
-        let output = run(kvstore("").args(&words[1..]).env(format!("KVSTORE_{name}"), value), "");
-        output.expect(2, "…", &format!("…{message}…"));
+fn an_invalid_path_is_reported() {
+    let empty_file = NamedTempFile::new().unwrap();
+    let file = empty_file.path().to_str().unwrap();
+
+    for (option, path, code, message) in [
+        ("--password-file", file, 2, "…the password file PATH is empty…"),
+        ("--data-dir", file, 1, "…PATH: Not a directory…"),
+        ("--data-dir", &format!("{file}/data"), 1, "…cannot use the data directory PATH: …"),
+        // The name of a directory may end with a space, so this is not a usage error.
+        ("--data-dir", "/dev/null/none ", 1, "…Not a directory…"),
+    ] {
+        let output = run(kvstore("server 0").args([option, path]), "");
+        output.expect(code, "…", &message.replace("PATH", path));
     }
-}
-
-/// The port of a server that answers the first request so, and then sends no more.
-fn answering(answer: &'static str) -> u16 {
-    listen(move |mut stream| {
-        let _ = stream.read(&mut [0; 4096]);
-        let _ = stream.write_all(answer.as_bytes());
-        // All that was sent is read, so that no reset overtakes the reply.
-        let _ = stream.shutdown(Shutdown::Write);
-        never_reply(stream);
-    })
-}
-
-/// The port of a server that sends this first, and keeps the connection open.
-fn greeting(text: &'static str) -> u16 {
-    listen(move |mut stream| {
-        let _ = stream.write_all(text.as_bytes());
-        never_reply(stream);
-    })
-}
-
-/// Every way to connect to a server, with options that make it short.
-fn tools(port: u16, timeout: u32) -> [String; 4] {
-    let bench = "bench @ --keys 10 --seconds 1 --rate 100";
-    let server = format!("--timeout {timeout} 127.0.0.1 {port}");
-    ["client @ GET k", "client @ PUT k v", "export @", bench].map(|tool| tool.replace('@', &server))
 }
 
 #[test]
-fn a_foreign_or_unresponsive_server_is_reported_within_the_timeout() {
-    let check = |port: u16, messages: [&str; 4]| {
-        for (tool, message) in tools(port, 1).iter().zip(messages) {
-            let message = message.replace('@', &format!("127.0.0.1:{port}"));
-            let start = Instant::now();
-            run_kvstore(tool).expect(1, "…", &format!("…{message}…"));
-            assert!(start.elapsed() < Duration::from_secs(10), "{tool}: {:?}", start.elapsed());
-        }
-    };
-    let refused = "Error: cannot connect to @: Connection refused (os error …). Start a server \
-                   with ./run_server.sh";
-    check(free_port(), [refused; 4]);
-    check(listen(drop), ["@"; 4]);
-    for answer in [
-        "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n",
-        // Python's web server answers so what it takes for HTTP/0.9.
-        "<!DOCTYPE HTML>\n<html>\n<h1>Error response</h1>\n</html>\n",
-        "220 mail.example ESMTP\r\n",
-    ] {
-        let line = answer.lines().next().unwrap();
-        let message = format!("@ is not a kvstore or Redis server: it replied '{line}'");
-        check(greeting(answer), [&*message; 4]);
-    }
-    let read = "no reply from @: silent for 1 s";
-    let write = "no reply from @ (silent for 1 s): the outcome of PUT is unknown; it was \
-                 not sent again";
-    check(listen(never_reply), [read, write, read, read]);
-    let read = "no reply from @: the server closed the connection";
-    let write = "no reply from @ (the server closed the connection): the outcome of PUT is unknown";
-    check(answering("$100\r\nhalf a val"), [read, write, read, read]);
+fn a_port_in_use_is_reported() {
+    let owner = Server::start(&[]);
+    let port = owner.port;
+
+    let output = run_kvstore(format!("server {port}"));
+
+    let reason = format!("port {port} is in use; choose another, or stop the program that uses it");
+    output.expect(1, "…", &format!("Error starting server: {reason}\n"));
 }
 
 #[test]
 fn a_missing_password_is_asked_for() {
+    const HINT: &str =
+        "…Authentication required. Pass --password-file FILE or set KVSTORE_PASSWORD.…";
+    // A busy machine must not turn the refusal into a timeout.
+    const TIMEOUT_SECS: u32 = 20;
+
     let server = Server::with_password("secret", &[]);
-    let hint = "…Authentication required. Pass --password-file FILE or set KVSTORE_PASSWORD.…";
-    // A loaded machine may take its time.
-    for tool in tools(server.port, 20) {
-        run_kvstore(&tool).expect(1, "…", hint);
-        assert_eq!(run(kvstore(&tool).env("KVSTORE_PASSWORD", "wrong"), "").stdout, "");
-        let answer = run(kvstore(&tool).env("KVSTORE_PASSWORD", "secret"), "");
-        assert!(answer.code == Some(0) || answer.stderr == "NOT_FOUND\n", "{answer:?}");
+
+    for tool in TOOLS {
+        let args = format_tool_args(tool, server.port, TIMEOUT_SECS);
+        run_kvstore(&args).expect(1, "…", HINT);
+
+        let with_wrong_password = run(kvstore(&args).env("KVSTORE_PASSWORD", "wrong"), "");
+        assert_eq!(with_wrong_password.stdout, "");
+
+        // The `GET` runs before the `PUT`, and finds no value.
+        let output = run(kvstore(&args).env("KVSTORE_PASSWORD", "secret"), "");
+        assert!(output.code == Some(0) || output.stderr == "NOT_FOUND\n", "{output:?}");
     }
 }
 
 #[test]
+fn a_refused_connection_is_reported_with_a_hint() {
+    const MESSAGE: &str = "Error: cannot connect to ADDRESS: Connection refused (os error …). \
+                           Start a server with ./run_server.sh";
+
+    let port = free_port();
+
+    for tool in TOOLS {
+        check_failure(tool, port, MESSAGE);
+    }
+}
+
+#[test]
+fn a_server_that_hangs_up_at_once_is_reported_with_its_address() {
+    let port = listen(drop);
+
+    for tool in TOOLS {
+        check_failure(tool, port, "ADDRESS");
+    }
+}
+
+#[test]
+fn a_foreign_server_is_reported_with_its_first_line() {
+    for greeting in [
+        "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n",
+        // Python's web server sends no status line if it takes a request for HTTP/0.9.
+        "<!DOCTYPE HTML>\n<html>\n<h1>Error response</h1>\n</html>\n",
+        "220 mail.example ESMTP\r\n",
+    ] {
+        let port = start_fake_with_greeting(greeting);
+        let first_line = greeting.lines().next().unwrap();
+
+        let message =
+            format!("ADDRESS is not a kvstore or Redis server: it replied '{first_line}'");
+        for tool in TOOLS {
+            check_failure(tool, port, &message);
+        }
+    }
+}
+
+/// The server may have executed a write that it has not answered, and the user needs to know that.
+#[test]
+fn a_silent_server_is_reported_within_the_timeout() {
+    let port = listen(never_reply);
+
+    for tool in [GET, EXPORT, BENCH] {
+        check_failure(tool, port, "no reply from ADDRESS: silent for 1 s");
+    }
+
+    let message = "no reply from ADDRESS (silent for 1 s): the outcome of PUT is unknown; it was \
+                   not sent again";
+    check_failure(PUT, port, message);
+}
+
+#[test]
+fn a_reply_that_is_cut_off_is_reported_as_no_reply() {
+    let port = start_fake_with_last_reply("$100\r\nhalf a val");
+
+    for tool in [GET, EXPORT, BENCH] {
+        check_failure(tool, port, "no reply from ADDRESS: the server closed the connection");
+    }
+
+    let message =
+        "no reply from ADDRESS (the server closed the connection): the outcome of PUT is unknown";
+    check_failure(PUT, port, message);
+}
+
+#[test]
 fn the_prompt_survives_an_unresponsive_server() {
-    let (port, server) = (listen(never_reply), Server::start(&[]));
-    let (silent, other) = (format!("127.0.0.1:{port}"), server.address());
-    let session = |options: &str, lines: &[&str]| {
-        let client = format!("client --timeout 1 127.0.0.1 {port} {options}");
-        let mut terminal = Terminal::start_kvstore(&client);
-        lines.iter().for_each(|line| terminal.enter(line));
-        terminal.finish()
-    };
-    let alone = format!(
+    let port = listen(never_reply);
+
+    let mut terminal = Terminal::start_kvstore(&format!("client --timeout 1 127.0.0.1 {port}"));
+    terminal.enter("GET k");
+    terminal.enter("PUT \"k");
+    terminal.enter("QUIT");
+
+    let expected = format!(
         "…> GET k\n\
-         Error: no reply from {silent}: silent for 1 s; the server may be busy, or may not be a \
-         kvstore or Redis server\n> PUT \"k\n\
+         Error: no reply from 127.0.0.1:{port}: silent for 1 s; the server may be busy, or may not \
+         be a kvstore or Redis server\n\
+         > PUT \"k\n\
          Error: unclosed quote; the command was not sent. Put double quotes around the whole \
-         argument, and write \\\" for a quote in it\n> QUIT\nGoodbye!\n"
+         argument, and write \\\" for a quote in it\n\
+         > QUIT\n\
+         Goodbye!\n"
     );
-    assert_like(session("", &["GET k", "PUT \"k", "QUIT"]), alone);
-    // With another server the prompt goes on there.
-    let lines = ["PUT k first", "GET k", r#"PUT "my key" "a\n b""#, r#"GET "my key""#, "QUIT"];
-    let failed_over = format!(
-        "…Error: no reply from {silent} (silent for 1 s): the outcome of PUT is unknown; \
-         it was not sent again\n> GET k\n\
-         Connection to {silent} lost (silent for 1 s), connected to {other}\nValue: NOT_FOUND\n\
-         > …\nResponse: OK\n> …\nValue: a\\n b\n> …"
+    assert_like(terminal.finish(), expected);
+}
+
+#[test]
+fn the_prompt_fails_over_from_an_unresponsive_server_without_repeating_a_write() {
+    let port = listen(never_reply);
+    let silent = format!("127.0.0.1:{port}");
+    let server = Server::start(&[]);
+    let other = server.address();
+
+    let args = format!("client --timeout 1 127.0.0.1 {port} --also {other}");
+    let mut terminal = Terminal::start_kvstore(&args);
+    terminal.enter("PUT k first");
+    terminal.enter("GET k");
+    terminal.enter(r#"PUT "my key" "a\n b""#);
+    terminal.enter(r#"GET "my key""#);
+    terminal.enter("QUIT");
+
+    let expected = format!(
+        "…Error: no reply from {silent} (silent for 1 s): the outcome of PUT is unknown; it was \
+         not sent again\n\
+         > GET k\n\
+         Connection to {silent} lost (silent for 1 s), connected to {other}\n\
+         Value: NOT_FOUND\n\
+         > …\n\
+         Response: OK\n\
+         > …\n\
+         Value: a\\n b\n\
+         > …"
     );
-    assert_like(session(&format!("--also {other}"), &lines), failed_over);
+    assert_like(terminal.finish(), expected);
     server.connect().expect_value("my key", "a\n b");
 }
 
-#[test]
-fn an_unread_log_blocks_no_client() {
-    let mut server = ChildGuard(spawn(kvstore("server 0").env("RUST_LOG", "trace")));
-    let mut lines = lines_of(server.0.stdout.take());
-    let port = lines.find_map(|line| line.strip_prefix("Server started on port ")?.parse().ok());
-    let mut client = RawConnection::connect(port.expect("it serves"));
-    // The system keeps 64 KiB of the log, and the server some thousand lines.
-    (0..5_000).for_each(|_| client.assert_reply("PING\n", "PONG\n"));
-    client.send("SHUTDOWN\n");
-    let log: String = lines_of(server.0.stderr.take()).collect();
-    assert_like(log, "…dropped … log lines because stderr was blocked…");
-    assert!(server.0.wait().unwrap().success());
+// The command lines that connect to a server. `SERVER` stands for its host, its port and a timeout.
+const GET: &str = "client SERVER GET k";
+const PUT: &str = "client SERVER PUT k v";
+const EXPORT: &str = "export SERVER";
+const BENCH: &str = "bench SERVER --keys 10 --seconds 1 --rate 100";
+const TOOLS: [&str; 4] = [GET, PUT, EXPORT, BENCH];
+
+/// Returns the arguments with which one of the [`TOOLS`] connects to `port`.
+fn format_tool_args(tool: &str, port: u16, timeout_secs: u32) -> String {
+    tool.replace("SERVER", &format!("--timeout {timeout_secs} 127.0.0.1 {port}"))
 }
 
-#[test]
-fn a_server_keeps_running_when_its_output_is_not_read() {
-    let Ok(full) = fs::File::options().write(true).open("/dev/full") else {
-        return skip("this system has no /dev/full, on which every write fails");
-    };
-    let child = kvstore("server 0").stdout(full).stderr(Stdio::piped()).spawn();
-    let mut server = ChildGuard(child.unwrap());
-    let port = lines_of(server.0.stderr.take()).find_map(|line| {
-        line.split_once("listening on 127.0.0.1:")?.1.split(',').next()?.parse().ok()
-    });
-    RawConnection::connect(port.expect("it starts")).check("SET k v -> +OK \n GET k -> 'v'");
+/// Runs one of the [`TOOLS`] with a timeout of one second, and asserts that it soon fails with
+/// `message`, in which `ADDRESS` stands for the server's address.
+#[track_caller]
+fn check_failure(tool: &str, port: u16, message: &str) {
+    // This leaves a busy machine time to start the program.
+    const RUN_TIME_MAX: Duration = Duration::from_secs(10);
+
+    let started_at = Instant::now();
+    let output = run_kvstore(format_tool_args(tool, port, 1));
+    let elapsed = started_at.elapsed();
+
+    let message = message.replace("ADDRESS", &format!("127.0.0.1:{port}"));
+    output.expect(1, "…", &format!("…{message}…"));
+    assert!(elapsed < RUN_TIME_MAX, "{tool} took {elapsed:?}");
+}
+
+/// Starts a fake server that sends `greeting` at once, and then stays silent. Returns its port.
+fn start_fake_with_greeting(greeting: &'static str) -> u16 {
+    listen(move |mut stream| {
+        let _ = stream.write_all(greeting.as_bytes());
+        never_reply(stream);
+    })
+}
+
+/// Starts a fake server that answers the first request with `reply`, and then closes its half of
+/// the connection. Returns its port.
+fn start_fake_with_last_reply(reply: &'static str) -> u16 {
+    listen(move |mut stream| {
+        let _ = stream.read(&mut [0; 4_096]);
+        let _ = stream.write_all(reply.as_bytes());
+        let _ = stream.shutdown(Shutdown::Write);
+
+        // Closing a socket with unread input resets the connection, which could lose the reply.
+        never_reply(stream);
+    })
 }

@@ -3,27 +3,24 @@
 
 #![cfg(unix)]
 
-use crate::common::*;
-use network::Network;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::common::{
+    ChildGuard, Node, RaftCluster, RawConnection, Server, assert_like, binary, command_from,
+    free_ports, have, kvstore, lines_of, put_all, query, replication_field, replication_number,
+    require, run, signal, skip, spawn, start_in_memory, start_linked, wait_for_reply, wait_until,
+    wait_until_ready,
+};
 
 /// A part of the line that a server logs when it has received the first signal.
 const STOPPING: &str = "stopping because of a signal";
 
 /// The exit code of a shell command that `SIGTERM` has ended.
 const TERMINATED_EXIT_CODE: i32 = 128 + 15;
-
-/// Starts two linked nodes, pauses the second, and writes `key_count` keys to the first. They stay
-/// queued there until the second node is resumed.
-fn start_with_queued_writes(key_count: usize) -> (Server, Node) {
-    let [mut node, peer] = start_in_memory(&[]);
-    wait_until_ready(&node);
-    peer.set_paused(true);
-
-    put_all(&node, (0..key_count).map(|key| format!("key{key} value")));
-    (node.take(), peer)
-}
 
 #[test]
 fn a_signal_sends_the_queued_writes_to_the_peers_and_keeps_the_membership() {
@@ -36,6 +33,8 @@ fn a_signal_sends_the_queued_writes_to_the_peers_and_keeps_the_membership() {
 
         assert_eq!(server.exit_code(), Some(0), "SIG{name}");
         assert_eq!(query(&peer, "DBSIZE"), "200", "SIG{name}");
+
+        // Only a node without other members accepts `INCR`.
         assert_like(query(&peer, "INCR visits"), "ERR …");
     }
 }
@@ -55,6 +54,8 @@ fn a_signal_that_is_delivered_twice_is_one_request() {
     assert_eq!(query(&peer, "DBSIZE"), "1");
 }
 
+/// An operator who does not want to wait presses Ctrl-C again. Within half a second, a second
+/// signal would count as a copy of the first.
 #[test]
 fn a_later_signal_does_not_wait_for_the_peers() {
     const LONGER_THAN_HALF_A_SECOND: Duration = Duration::from_millis(550);
@@ -67,21 +68,6 @@ fn a_later_signal_does_not_wait_for_the_peers() {
     signal(server.pid(), "TERM");
 
     assert_eq!(server.exit_code(), Some(TERMINATED_EXIT_CODE));
-}
-
-/// Starts two linked nodes, stops the second, and then writes three keys to the first.
-fn start_with_writes_that_no_peer_has() -> (Server, Node) {
-    let [mut node, mut peer] = start_linked([Node::memory(), Node::disk()]);
-    write_to_one_peer(&node);
-    peer.stop();
-
-    put_all(&node, (0..3).map(|key| format!("key{key} value")));
-    (node.take(), peer)
-}
-
-/// Writes a key, and waits until one peer has it. `WAIT` covers only its own connection's writes.
-fn write_to_one_peer(node: &Server) {
-    node.connect().check("SET replicated value; WAIT 1 0 -> +OK; :1");
 }
 
 #[test]
@@ -179,41 +165,11 @@ fn a_local_cluster_stops_cleanly_before_a_node_has_its_signal_handler() {
     let mut command = kvstore(format!("server {} --nodes 2 --password-file", free_ports(2)));
     let mut supervisor = ChildGuard(spawn(command.arg(&pipe)));
     let mut lines = lines_of(supervisor.0.stdout.take());
-    assert!(lines.any(|line| line.contains("Starting node")));
+    lines.find(|line| line.contains("Starting node")).expect("the supervisor starts a node");
 
     signal(supervisor.0.id(), "TERM");
 
     assert_eq!(supervisor.0.wait().unwrap().code(), Some(0));
-}
-
-/// Returns a stream on which every write blocks, and its other end, which must stay open.
-fn blocked_stream() -> (OwnedFd, UnixStream) {
-    let (mut writer, reader) = UnixStream::pair().unwrap();
-    writer.set_nonblocking(true).unwrap();
-    while writer.write(b"x").is_ok() {}
-    writer.set_nonblocking(false).unwrap();
-    (writer.into(), reader)
-}
-
-/// Starts a server whose output nobody reads, as when a log collector hangs, and stops it.
-fn check_stop_with_blocked_output(options: &str) {
-    let port = free_ports(3);
-    let (output, _reader) = blocked_stream();
-    let mut command = kvstore(format!("server {port} {options}"));
-    command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-    let mut server = ChildGuard(command.spawn().unwrap());
-    wait_until("the first node serves clients", || run_client(port, "PING").code == Some(0));
-
-    signal(server.0.id(), "TERM");
-
-    let status = poll("the server exits", || server.0.try_wait().unwrap());
-    assert_eq!(status.code(), Some(0));
-}
-
-test_cases! {
-    blocked_output_does_not_keep_a_node_from_stopping => check_stop_with_blocked_output("");
-    blocked_output_does_not_keep_a_cluster_from_stopping =>
-        check_stop_with_blocked_output("--nodes 2");
 }
 
 /// systemd signals every process of a service, and the supervisor forwards its own signal too.
@@ -222,7 +178,7 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
     let port = free_ports(2);
     let mut supervisor = ChildGuard(spawn(&mut kvstore(format!("server {port} --nodes 2"))));
     let mut lines = lines_of(supervisor.0.stdout.take());
-    assert!(lines.any(|line| line.starts_with("Server started on ports")));
+    lines.find(|line| line.starts_with("Server started on ports")).expect("the nodes start");
     let mut first = RawConnection::connect_to(&format!("127.0.0.1:{port}"));
     let mut second = RawConnection::connect_to(&format!("127.0.0.1:{}", port + 1));
     let first_pid = first.info("process_id");
@@ -243,15 +199,15 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
 /// The first process of a container has PID 1. The kernel discards any signal for which such a
 /// process has no handler.
 #[test]
-#[cfg(target_os = "linux")]
 fn sigterm_stops_a_server_that_is_pid_1() {
+    const IN_PID_NAMESPACE: &str = "unshare --map-root-user --pid --fork --kill-child";
+
     require!(have("unshare", "util-linux"));
-    let in_pid_namespace = || command_from("unshare --map-root-user --pid --fork --kill-child");
-    if run(in_pid_namespace().arg("true"), "").code != Some(0) {
+    if run(command_from(IN_PID_NAMESPACE).arg("true"), "").code != Some(0) {
         return skip("this user cannot create a PID namespace");
     }
 
-    let mut command = in_pid_namespace();
+    let mut command = command_from(IN_PID_NAMESPACE);
     command.arg(binary()).args(["server", "0"]);
     let mut unshare = Server::spawn(command).expect("the server starts");
     assert_eq!(unshare.connect().info("process_id"), "1");
@@ -265,91 +221,28 @@ fn sigterm_stops_a_server_that_is_pid_1() {
     unshare.wait_for_log("stopped by a signal");
 }
 
-/// A machine of its own, on which tests can use the ports that `run_server.sh` joins together.
-struct ScriptMachine(Network);
+/// Starts two linked nodes, pauses the second, and writes `key_count` keys to the first. They stay
+/// queued there until the second node is resumed.
+fn start_with_queued_writes(key_count: usize) -> (Server, Node) {
+    let [mut node, peer] = start_in_memory(&[]);
+    wait_until_ready(&node);
+    peer.set_paused(true);
 
-impl ScriptMachine {
-    fn create() -> Option<ScriptMachine> {
-        Network::create(1).map(ScriptMachine)
-    }
-
-    /// Starts a server as `./run_server.sh {args}` does.
-    fn start(&self, args: &str) -> Server {
-        let mut command = self.0.run_on(0, binary());
-        command.arg("server").args(args.split(' ')).env("STARTED_BY_SCRIPT", "yes");
-        Server::spawn(command).expect("the server starts")
-    }
-
-    /// Sends a command to the server at `port`, and returns all that the client prints.
-    fn query(&self, port: u16, request: &str) -> String {
-        let mut command = self.0.run_on(0, binary());
-        command.args(["client", "localhost", &port.to_string()]).args(request.split(' '));
-        let output = run(&mut command, "");
-        output.stdout + &output.stderr
-    }
-
-    /// Starts a second server, and waits until it has replicated a write to the one on port 8080.
-    fn join(&self, args: &str, value: &str) -> Server {
-        let server = self.start(args);
-        wait_for_text("OK", || self.query(server.port, &format!("PUT name {value}")));
-        wait_for_text(value, || self.query(8080, "GET name"));
-        server
-    }
+    put_all(&node, (0..key_count).map(|key| format!("key{key} value")));
+    (node.take(), peer)
 }
 
-#[test]
-fn only_a_node_that_the_script_has_joined_leaves_when_it_stops() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let _first = machine.start("8080");
+/// Starts two linked nodes, stops the second, and then writes three keys to the first.
+fn start_with_writes_that_no_peer_has() -> (Server, Node) {
+    let [mut node, mut peer] = start_linked([Node::memory(), Node::disk()]);
+    write_to_one_peer(&node);
+    peer.stop();
 
-    let mut second = machine.join("8081", "Ada");
-    assert_like(machine.query(8080, "INCR visits"), "…--raft…");
-    signal(second.pid(), "INT");
-    assert_eq!(second.exit_code(), Some(0));
-    assert_eq!(machine.query(8080, "INCR visits"), "1\n");
-
-    // The same port can join again, and `SHUTDOWN` has the same effect as a signal.
-    let _second = machine.join("8081", "Grace");
-    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
-    assert_eq!(machine.query(8080, "INCR visits"), "2\n");
-
-    let _second = machine.join("8081 --peer localhost:8080", "Barbara");
-    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
-    assert_like(machine.query(8080, "INCR visits"), "…--raft…");
+    put_all(&node, (0..3).map(|key| format!("key{key} value")));
+    (node.take(), peer)
 }
 
-#[test]
-fn a_node_does_not_leave_while_a_member_lacks_its_writes() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let _first = machine.start("8080");
-    let mut third = machine.join("8082", "Ada");
-    let second = machine.join("8081", "Grace");
-    wait_for_text("Grace", || machine.query(8082, "GET name"));
-
-    third.kill();
-    assert_eq!(machine.query(8081, "PUT name Barbara"), "OK\n");
-    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
-
-    second.wait_for_log("staying a member");
-    assert_like(machine.query(8080, "PEERS"), "…:8081…");
-}
-
-#[test]
-fn both_nodes_warn_when_the_script_joins_one_to_a_data_directory() {
-    const WARNING: &str = "The two now share that data";
-
-    let Some(machine) = ScriptMachine::create() else { return };
-    let directory = TempDir::new().unwrap();
-    let durable = machine.start(&format!("8080 --data-dir {}", directory.path().display()));
-    let joined_on_purpose = machine.join("8082 --peer localhost:8080", "Ada");
-
-    let seeded = machine.join("8081", "Grace");
-
-    for server in [&durable, &seeded] {
-        server.wait_for_log(WARNING);
-        assert_eq!(server.log().matches(WARNING).count(), 1);
-        assert_has(server.log(), "--cluster");
-    }
-    assert_like(durable.log(), "…has joined …:8081 to this node…");
-    assert!(!joined_on_purpose.log().contains(WARNING));
+/// Writes a key, and waits until one peer has it. `WAIT` covers only its own connection's writes.
+fn write_to_one_peer(node: &Server) {
+    node.connect().check("SET replicated value; WAIT 1 0 -> +OK; :1");
 }

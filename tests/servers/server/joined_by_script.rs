@@ -1,0 +1,100 @@
+//! `run_server.sh` joins the nodes on ports 8080 to 8082 into a cluster without being asked to.
+//! Such a node leaves the cluster when it stops, unless a member still lacks its writes.
+
+use tempfile::TempDir;
+
+use crate::common::network::Network;
+use crate::common::{Server, assert_has, assert_like, binary, run, signal, wait_for_text};
+
+/// A node refuses `INCR` while its cluster has another member, so `INCR` shows whether the second
+/// node has left.
+#[test]
+fn only_a_node_that_the_script_has_joined_leaves_when_it_stops() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let _first = machine.start("8080");
+
+    let mut second = machine.join("8081", "Ada");
+    assert_like(machine.query(8080, "INCR visits"), "…--raft…");
+    signal(second.pid(), "INT");
+    assert_eq!(second.exit_code(), Some(0));
+    assert_eq!(machine.query(8080, "INCR visits"), "1\n");
+
+    // The same port can join again, and `SHUTDOWN` has the same effect as a signal.
+    let _second = machine.join("8081", "Grace");
+    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
+    assert_eq!(machine.query(8080, "INCR visits"), "2\n");
+
+    // A node whose peer the user has named stays a member.
+    let _second = machine.join("8081 --peer localhost:8080", "Barbara");
+    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
+    assert_like(machine.query(8080, "INCR visits"), "…--raft…");
+}
+
+#[test]
+fn a_node_does_not_leave_while_a_member_lacks_its_writes() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let _first = machine.start("8080");
+    let mut third = machine.join("8082", "Ada");
+    let second = machine.join("8081", "Grace");
+    wait_for_text("Grace", || machine.query(8082, "GET name"));
+
+    third.kill();
+    assert_eq!(machine.query(8081, "PUT name Barbara"), "OK\n");
+    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
+
+    second.wait_for_log("staying a member");
+    assert_like(machine.query(8080, "PEERS"), "…:8081…");
+}
+
+/// The user may not know that the second node can now read and overwrite the first node's data.
+#[test]
+fn both_nodes_warn_when_the_script_joins_one_to_a_data_directory() {
+    const WARNING: &str = "The two now share that data";
+
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directory = TempDir::new().unwrap();
+    let durable = machine.start(&format!("8080 --data-dir {}", directory.path().display()));
+    let joined_on_purpose = machine.join("8082 --peer localhost:8080", "Ada");
+
+    let seeded = machine.join("8081", "Grace");
+
+    for server in [&durable, &seeded] {
+        server.wait_for_log(WARNING);
+        assert_eq!(server.log().matches(WARNING).count(), 1);
+        assert_has(server.log(), "--cluster");
+    }
+    assert_like(durable.log(), "…has joined …:8081 to this node…");
+    assert!(!joined_on_purpose.log().contains(WARNING));
+}
+
+/// A machine of its own, on which tests can use the ports that `run_server.sh` joins together.
+struct ScriptMachine(Network);
+
+impl ScriptMachine {
+    fn create() -> Option<ScriptMachine> {
+        Network::create(1).map(ScriptMachine)
+    }
+
+    /// Starts a server as `./run_server.sh {args}` does.
+    fn start(&self, args: &str) -> Server {
+        let mut command = self.0.run_on(0, binary());
+        command.arg("server").args(args.split(' ')).env("STARTED_BY_SCRIPT", "yes");
+        Server::spawn(command).expect("the server starts")
+    }
+
+    /// Sends a command to the server at `port`, and returns all that the client prints.
+    fn query(&self, port: u16, request: &str) -> String {
+        let mut command = self.0.run_on(0, binary());
+        command.args(["client", "localhost", &port.to_string()]).args(request.split(' '));
+        let output = run(&mut command, "");
+        output.stdout + &output.stderr
+    }
+
+    /// Starts a second server, and waits until it has replicated a write to the one on port 8080.
+    fn join(&self, args: &str, value: &str) -> Server {
+        let server = self.start(args);
+        wait_for_text("OK", || self.query(server.port, &format!("PUT name {value}")));
+        wait_for_text(value, || self.query(8080, "GET name"));
+        server
+    }
+}
