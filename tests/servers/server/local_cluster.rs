@@ -1,0 +1,106 @@
+//! `--nodes` and `--demo` run a cluster in one terminal. A supervisor starts one process for each
+//! node, so a node can fail and restart alone, and all of them end with the supervisor.
+
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+use std::process::Command;
+use std::thread;
+
+use tempfile::TempDir;
+
+use crate::common::{
+    ChildGuard, RawConnection, Server, assert_like, free_ports, kvstore, lines_of, run, run_client,
+    signal, spawn, wait_until,
+};
+
+#[test]
+fn several_nodes_in_one_terminal_outlive_one_of_them() {
+    let port = free_ports(3);
+    let directory = TempDir::new().unwrap();
+    // A shell would need quotes around this path.
+    let data_dir = format!("{}/it's $HOME (1)", directory.path().display());
+    let cluster_args = format!("server {port} --nodes 3 --raft");
+    let mut supervisor = start_supervisor(kvstore(&cluster_args).args(["--data-dir", &data_dir]));
+    let mut log = lines_of(supervisor.0.stderr.take());
+    wait_until("there is a leader", || run_client(port + 1, "PUT name Dylan").stdout == "OK\n");
+    wait_until("all are voters", || RawConnection::connect(port).info_number("raft_voters") == 3);
+
+    // The other two nodes keep serving when the first one crashes.
+    let first_pid = RawConnection::connect(port).info("process_id").parse().unwrap();
+    signal(first_pid, "KILL");
+    assert_eq!(run_client(port + 2, "GET name").stdout, "Dylan\n");
+
+    // Repeating the whole command would start a second cluster, so it is refused.
+    run(&mut kvstore(&cluster_args), "").expect(1, "", &format!("…port {} is in use…", port + 1));
+    check_that_data_directories_are_not_confused(&data_dir, port);
+
+    // The log says how to restart the node, and that advice works.
+    let stopped_prefix = format!("{port} | stopped (");
+    let advice = log.find(|line| line.starts_with(&stopped_prefix)).expect("the crash is logged");
+    assert_like(advice, format!("…the same command with --only {port}"));
+    let mut restart = kvstore(&cluster_args);
+    restart.args(["--data-dir", &data_dir, "--only", &port.to_string()]);
+    let restarted = Server::spawn(restart).expect("the node restarts");
+    assert_eq!(restarted.port, port);
+
+    // The other nodes end when their supervisor is killed.
+    drop(supervisor);
+    wait_until("the nodes have ended", || TcpStream::connect(("127.0.0.1", port + 2)).is_err());
+}
+
+#[test]
+fn the_demo_survives_the_loss_of_its_leader() {
+    let port = free_ports(3);
+    let temp_dir = TempDir::new().unwrap();
+    let mut command = kvstore(format!("server {port} --demo"));
+    let mut demo = start_supervisor(command.env("TMPDIR", temp_dir.path()));
+    let mut log = lines_of(demo.0.stderr.take());
+    assert_eq!(run_client(port + 1, "PUT name Dylan").stdout, "OK\n");
+
+    // The first node has founded the cluster, and is its leader.
+    assert_eq!(run_client(port, "SHUTDOWN").stdout, "OK\n");
+    wait_until("another node leads", || run_client(port + 2, "GET name").stdout == "Dylan\n");
+
+    // Pressing Enter restarts the stopped node.
+    let advice = log.find(|line| line.contains("| stopped")).expect("the stop is logged");
+    discard_in_background(log);
+    assert_like(advice, format!("{port} | stopped (…). To restart it, press Enter"));
+    wait_until("the node has restarted", || {
+        demo.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        run_client(port, "GET name").stdout == "Dylan\n"
+    });
+
+    // Even a demo that is killed leaves no data behind.
+    drop(demo);
+    wait_until("the data is deleted", || fs::read_dir(&temp_dir).unwrap().next().is_none());
+}
+
+/// The directory of a cluster has one subdirectory for each node, such as that of the stopped node
+/// at `port`. Mistaking one kind for the other would start empty nodes beside the real data.
+fn check_that_data_directories_are_not_confused(cluster_dir: &str, port: u16) {
+    let node_dir = format!("{cluster_dir}/{port}");
+
+    let mut single_node = kvstore(format!("server {port} --raft --data-dir"));
+    let output = run(single_node.arg(cluster_dir), "");
+    assert_like(output.stderr, format!("…pass --data-dir {node_dir}…"));
+
+    let mut cluster = kvstore(format!("server {} --nodes 3 --data-dir", free_ports(3)));
+    let output = run(cluster.arg(&node_dir), "");
+    assert_like(output.stderr, "…has the data of a single node…");
+}
+
+/// Runs a command that starts several nodes, and waits until they serve.
+fn start_supervisor(command: &mut Command) -> ChildGuard {
+    let mut supervisor = ChildGuard(spawn(command));
+
+    let mut output = lines_of(supervisor.0.stdout.take());
+    output.find(|line| line.starts_with("Server started on ports ")).expect("the nodes start");
+    discard_in_background(output);
+    supervisor
+}
+
+/// Keeps reading a child's output, so that the child never writes to a closed or full pipe.
+fn discard_in_background(lines: impl Iterator<Item = String> + Send + 'static) {
+    thread::spawn(move || for _line in lines {});
+}
