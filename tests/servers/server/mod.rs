@@ -1,4 +1,34 @@
 //! The server's protocols and limits, how it starts and stops, and what its replies guarantee.
+//!
+//! Requests and replies:
+//!
+//! - Every line gets one reply, in order, and an incomplete line is not run: `line_protocol.rs`.
+//! - `HELLO`, `AUTH`, `RESET` and `MULTI` change a connection as in Redis: `connection_state.rs`.
+//! - A request means the same however its bytes are split into reads: `parsers.rs`.
+//! - A reply reveals only durable data, and `WAIT` counts only real copies: `reply_guarantees.rs`.
+//! - The latency metric leaves out the time that a client asks to wait: `latency.rs`.
+//!
+//! Limits:
+//!
+//! - Oversized or malformed requests are refused, and harm no other client: `limits.rs`.
+//! - Slow clients, and too many clients, cannot exhaust the server: `connections.rs`.
+//! - A client without the password gets little time, memory and few guesses: `unauthenticated.rs`.
+//!
+//! Starting and stopping:
+//!
+//! - A loading server answers probes, and `--check` agrees with a real start: `starting.rs`.
+//! - A graceful stop loses no acknowledged write: `stopping.rs`.
+//! - `SIGTERM` and `SIGINT` start a graceful stop: `signals.rs`.
+//! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
+//! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
+//!
+//! What the program prints:
+//!
+//! - `--help` fits the screen, and its examples are valid: `help.rs`.
+//! - An error message names the mistake, and the exit code reports it: `messages.rs`.
+//! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
+//!
+//! `authentication.rs` has what the tests with a password share.
 
 mod authentication;
 mod blocked_output;
