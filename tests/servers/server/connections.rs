@@ -48,6 +48,18 @@ fn a_connection_beyond_the_limit_gets_one_reply_and_is_closed() {
     wait_until("a connection is accepted", || server.connect().call_line("PING") == "PONG");
 }
 
+/// An operator must be able to stop a server gracefully even if clients hold all its connections.
+#[test]
+fn shutdown_works_on_a_connection_beyond_the_limit() {
+    let (mut server, mut admitted) = start_and_connect(&["--max-connections", "1"]);
+    admitted.assert_reply("PING\n", "PONG\n");
+
+    let reply = server.connect().send_and_read_to_end("SHUTDOWN\n");
+
+    assert_eq!(reply, "");
+    assert_eq!(server.exit_code(), Some(0));
+}
+
 /// Clients could otherwise use up the descriptors that the server needs for its files and peers. It
 /// reserves 32 for those.
 #[test]
