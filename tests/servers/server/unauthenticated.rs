@@ -193,6 +193,14 @@ fn the_authentication_timeout_closes_a_connection_whatever_it_does() {
     assert_eq!(authenticated.read_to_end(), b"");
 }
 
+/// `RESET` needs no password. If it restarted the timer, a client could stay connected for ever.
+#[test]
+fn reset_does_not_extend_the_authentication_timeout() {
+    let mut connection = RawConnection::connect(serve_with_password_timeout(SHORT_TIMEOUT));
+
+    repeat_until_closed(&mut connection, &encode_pipeline("RESET"));
+}
+
 #[test]
 fn pipelined_wrong_passwords_do_not_extend_the_authentication_timeout() {
     let port = serve_with_password_timeout(SHORT_TIMEOUT);
