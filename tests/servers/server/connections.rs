@@ -126,8 +126,9 @@ fn the_request_timeout_covers_the_whole_request() {
     let partial_request = format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}", " ".repeat(900));
 
     let started_at = Instant::now();
-    send_slowly(&mut connection, &partial_request, TIMEOUT / 40);
+    let sent_len = send_slowly(&mut connection, &partial_request, TIMEOUT / 40);
 
+    assert!(sent_len < partial_request.len(), "the connection stayed open while bytes arrived");
     assert_eq!(connection.read_to_end(), b"");
     let elapsed = started_at.elapsed();
     assert!((TIMEOUT..WAIT_TIMEOUT).contains(&elapsed), "closed after {elapsed:?}");
@@ -320,13 +321,15 @@ fn open_connections(server: &Server, count: usize) -> Vec<RawConnection> {
 }
 
 /// Sends `text` with a pause after each byte. Stops early if the server closes the connection.
-fn send_slowly(connection: &mut RawConnection, text: &str, pause: Duration) {
-    for byte in text.bytes() {
+/// Returns the number of bytes that were sent.
+fn send_slowly(connection: &mut RawConnection, text: &str, pause: Duration) -> usize {
+    for (sent_len, byte) in text.bytes().enumerate() {
         if connection.stream.write_all(&[byte]).is_err() {
-            return;
+            return sent_len;
         }
         thread::sleep(pause);
     }
+    text.len()
 }
 
 /// Sends `request_count` requests for `value` before it reads any reply, and checks that all the
