@@ -204,7 +204,9 @@ fn reset_does_not_extend_the_authentication_timeout() {
 #[test]
 fn pipelined_wrong_passwords_do_not_extend_the_authentication_timeout() {
     let port = serve_with_password_timeout(SHORT_TIMEOUT);
-    let guesses = "AUTH x\n".repeat(100);
+
+    // After the third, each new guess waits a second for its turn. A repeated guess would not wait.
+    let guesses: String = (0..100).map(|number| format!("AUTH guess{number}\n")).collect();
 
     let started_at = Instant::now();
     RawConnection::connect(port).send_and_read_to_end(guesses);
