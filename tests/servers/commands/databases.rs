@@ -1,44 +1,67 @@
-//! The numbered databases 1 to 15, which Redis clients choose with `SELECT`.
+//! Each numbered database, which a client chooses with `SELECT`, has its own keys. No command in
+//! one database reads, counts or deletes the keys of another, except `FLUSHALL`.
 
 use kvstore::store::databases::stored_key;
 
-use crate::common::*;
+use crate::common::{
+    Node, RaftCluster, Server, assert_like, encode_pipeline, http, start_in_memory, test_cases,
+    wait_until, wait_until_ready,
+};
 
 #[test]
 fn each_database_lists_counts_and_flushes_its_own_keys() {
     let server = Server::start(&[]);
-    let (mut zero, mut other) = (server.connect(), server.connect());
+    let mut zero = server.connect();
+    let mut other = server.connect();
+
+    // The same name is a different key in each database.
     zero.check("MSET a zero only0 v -> +OK");
     other.check("SELECT 1; GET a; MSET a one b two -> +OK; nil; +OK");
     zero.check("GET a; DBSIZE -> 'zero'; :2");
     other.check("DBSIZE; KEYS b*; SCAN 0 MATCH b COUNT 9999 -> :2; ['b']; ['0', ['b']]");
     other.check("EXPIRE b 1000; DEL a nobody -> :1; :1");
+
+    // `INFO` and the metrics count each database separately.
     assert_eq!(zero.info("db0"), "keys=2,expires=0,avg_ttl=0");
     assert_like(zero.info("db1"), "keys=1,expires=1,avg_ttl=…");
     let metrics = http::get(&server, "/metrics").text();
     assert_like(&metrics, "…kvstore_db_keys{db=\"db0\"} 2\n…");
     assert_like(&metrics, "…kvstore_db_keys_expiring{db=\"db1\"} 1\n…");
+
+    // `FLUSHDB` empties one database, and `FLUSHALL` empties all.
     zero.check("FLUSHDB; DBSIZE -> +OK; :0");
     other.check("DBSIZE; SELECT 15; SET c 3 -> :1; +OK; +OK");
     other.check("SELECT 1; FLUSHDB; DBSIZE; SELECT 15; GET c -> +OK; +OK; :0; +OK; '3'");
     zero.check("FLUSHALL -> +OK");
-    other.check("DBSIZE; SELECT 16 -> :0; -ERR DB index is out of range");
-    other.check("SET d 4; RESET; GET d -> +OK; +RESET; nil");
+    other.check("DBSIZE -> :0");
+
+    // Database 15 is the last one, and `RESET` returns to database 0.
+    other.check(
+        "SELECT 16             -> -ERR DB index is out of range
+         SET d 4; RESET; GET d -> +OK; +RESET; nil",
+    );
 }
 
 #[test]
 fn transactions_and_locks_stay_in_their_database() {
     let server = Server::start(&[]);
-    let (mut zero, mut five) = (server.connect(), server.connect());
+    let mut zero = server.connect();
+    let mut five = server.connect();
     zero.set("n", "1");
+
+    // A write to `n` in database 0 does not abort a transaction that watches `n` in database 5.
     five.check("SELECT 5; WATCH n; MULTI -> +OK; +OK; +OK");
     five.check("INCR n; GET n; SELECT 5 -> +QUEUED; +QUEUED; +QUEUED");
     zero.set("n", "7");
     five.check("EXEC; SELECT 99 -> [:1, '1', +OK]; -ERR DB index is out of range");
+
+    // Each database has its own lock of the same name.
     five.check("SET lock me NX; SET lock me NX -> +OK; nil");
+    zero.check("SET lock me NX -> +OK");
+
+    // A transaction can neither switch databases, nor flush one while another has keys.
     zero.check(
-        "SET lock me NX        -> +OK
-         MULTI; SELECT 5; EXEC -> +OK; -ERR SELECT another database before MULTI; -EXECABORT …
+        "MULTI; SELECT 5; EXEC -> +OK; -ERR SELECT another database before MULTI; -EXECABORT …
          MULTI; FLUSHDB; EXEC  -> +OK; +QUEUED; …FLUSHDB is not allowed in a transaction…
          GET n                 -> '7'",
     );
@@ -46,27 +69,36 @@ fn transactions_and_locks_stay_in_their_database() {
 
 #[test]
 fn both_replication_modes_replicate_all_databases() {
-    let (raft, [first, second]) = (RaftCluster::start(2, &[]), start_in_memory(&[]));
-    for (one, other) in [(&raft[0], &raft[1]), (&first, &second)] {
-        let (mut one, mut other) = (one.connect(), other.connect());
-        one.check("SELECT 2; MSET a 1 b 2 -> +OK; +OK");
-        other.check("SELECT 2 -> +OK");
-        wait_until("it arrives", || other.query("EXISTS a b") == ":2");
-        other.check("FLUSHDB -> +OK");
-        wait_until("it is empty", || one.query("DBSIZE") == ":0");
+    let raft = RaftCluster::start(2, &[]);
+    let eventual = start_in_memory::<2>(&[]);
+
+    for nodes in [&raft.nodes[..], &eventual[..]] {
+        let mut first = nodes[0].connect();
+        let mut second = nodes[1].connect();
+
+        first.check("SELECT 2; MSET a 1 b 2 -> +OK; +OK");
+        second.check("SELECT 2 -> +OK");
+        wait_until("the keys arrive", || second.query("EXISTS a b") == ":2");
+
+        second.check("FLUSHDB -> +OK");
+        wait_until("the deletes arrive", || first.query("DBSIZE") == ":0");
     }
 }
 
 /// Applications read the empty key, and delete it together with other keys.
 #[test]
 fn the_empty_key_is_an_ordinary_key() {
-    let (cluster, alone) = (RaftCluster::start(2, &[]), Node::memory().start());
-    let transcript = "
-        MSET a 1 b 2; GET ''; MGET a ''; DEL a '' -> +OK; nil; ['1', nil]; :1
-        MULTI; DEL ''; GET ''; TTL ''; GET b      -> +OK; +QUEUED; +QUEUED; +QUEUED; +QUEUED
-        EXEC                                      -> [:0, nil, :-2, '2']
-        SET '' v; GET ''; DBSIZE; KEYS ''; DEL '' -> +OK; 'v'; :2; ['']; :1";
-    cluster.running().chain([&alone]).for_each(|node| node.connect().check(transcript));
+    let cluster = RaftCluster::start(2, &[]);
+    let alone = Node::memory().start();
+
+    for node in [&cluster[0], &cluster[1], &alone] {
+        node.connect().check(
+            "MSET a 1 b 2; GET ''; MGET a ''; DEL a '' -> +OK; nil; ['1', nil]; :1
+             MULTI; DEL ''; GET ''; TTL ''; GET b      -> +OK; +QUEUED; +QUEUED; +QUEUED; +QUEUED
+             EXEC                                      -> [:0, nil, :-2, '2']
+             SET '' v; GET ''; DBSIZE; KEYS ''; DEL '' -> +OK; 'v'; :2; ['']; :1",
+        );
+    }
 }
 
 #[test]
@@ -103,6 +135,19 @@ fn no_key_of_database_0_reaches_another_database() {
 
     zero.check("DBSIZE; FLUSHDB; DBSIZE -> :1; +OK; :0");
     one.check("GET name; DBSIZE -> 'Ann'; :1");
+}
+
+/// The write is still in the log, and not in the store, when `FLUSHDB` looks for other databases.
+#[test]
+fn flushdb_spares_a_key_that_the_same_pipeline_wrote_to_another_database() {
+    let node = Node::raft().start();
+    wait_until_ready(&node);
+
+    for flush in ["FLUSHDB", "MULTI; FLUSHDB; EXEC"] {
+        let mut connection = node.connect();
+        connection.pipeline(&format!("SELECT 1; SET kept yes; SELECT 0; {flush}"));
+        connection.check("SELECT 1; GETDEL kept -> +OK; 'yes'");
+    }
 }
 
 test_cases! {
