@@ -1,151 +1,51 @@
-//! Expiry in both replication modes, across restarts, over HTTP and in exports.
+//! An expired key is gone for every reader on every node, and neither a restart nor an older value
+//! brings it back. Removing expired keys frees their memory, and does not delay other clients.
 
-use crate::common::*;
+use std::thread;
+use std::time::{Duration, Instant};
+
 use kvstore::store::version::cluster_time_ms;
 
-#[test]
-fn an_expired_key_stays_expired_despite_a_partition_a_restart_and_an_older_value() {
-    let [first, mut second] = start_linked([Node::memory(), Node::disk().with(&[FAULT_INJECTION])]);
-    replicate(&first, "SET k old", &second);
-    second.set_partitioned(true);
-    assert_ok(&first, "SET k new PX 300");
-    assert_has(query(&first, "INFO keyspace"), "keys=1,expires=1,avg_ttl=");
-    wait_for_reply(&first, "DBSIZE", 0);
-    assert_eq!(first.connect().info("stats expired_keys"), "1");
-    assert_ok(&first, "CONFIG RESETSTAT");
-    assert_eq!(first.connect().info("stats expired_keys"), "0");
-    assert_eq!(query(&second, "GET k"), "old");
-    second.set_partitioned(false);
-    wait_for_value(&second, "k", None);
+use crate::common::{
+    FAST_ELECTIONS, FAULT_INJECTION, MIB, NIL, Node, RaftCluster, Server, assert_has, assert_ok,
+    assert_within, encode_pipeline, export, get, http, measure_with_retries, metric, put_keys,
+    query, replicate, replication_number, resident_bytes, start_linked, wait_for_peer_state,
+    wait_for_reply, wait_for_value, wait_until,
+};
 
-    // A value expires while its node is down.
-    assert_ok(&second, "SET other v PX 400");
-    second.kill();
-    thread::sleep(Duration::from_millis(400));
-    second.restart();
-    assert_eq!((get(&second, "other"), get(&second, "k")), (None, None));
-    wait_for_peer_state(&first, second.port, "live");
-    wait_for_reply(&first, "DBSIZE", 0);
-    wait_for_reply(&second, "DBSIZE", 0);
-}
+/// The length of each value in the tests with many keys.
+const VALUE_BYTES: usize = 100;
 
 #[test]
 fn with_raft_a_value_expires_on_every_node_at_once_and_a_lock_is_free_again() {
+    // Long enough that the lock outlives the pipeline that takes it, even on a busy machine.
+    const LOCK_TTL_MS: u64 = 1_000;
+
     let cluster = RaftCluster::start(3, &[]);
+
     for node in [&cluster[cluster.leader()], &cluster[cluster.follower()]] {
-        // It expires while this thread sleeps, and not before, on a busy machine too.
-        let locks = "SET lock me NX PX 1000; SET lock you NX PX 1000";
-        node.connect().check(&format!("{locks}; DELIFEQ lock you -> +OK; nil; :0"));
-        thread::sleep(Duration::from_millis(1_000));
-        // Readers need not wait for the thread that removes it.
+        let lock_for_me = format!("SET lock me NX PX {LOCK_TTL_MS}");
+        let lock_for_you = format!("SET lock you NX PX {LOCK_TTL_MS}");
+        node.connect()
+            .check(&format!("{lock_for_me}; {lock_for_you}; DELIFEQ lock you -> +OK; nil; :0"));
+
+        // Do not poll: the lock must be gone as soon as its time is up, even if the thread that
+        // removes expired keys has not run yet.
+        thread::sleep(Duration::from_millis(LOCK_TTL_MS));
         for reader in &cluster.nodes {
             assert_eq!(get(reader, "lock"), None);
             assert_eq!(query(reader, "MGET lock lock"), format!("{NIL}\n{NIL}\n"));
         }
+
         assert_ok(node, "SET lock you NX PX 60000");
         assert_eq!(query(node, "DELIFEQ lock you"), "1");
     }
-    // Nobody reads this one.
+
+    // A key that no client reads is removed too.
     assert_ok(&cluster[0], "SET session v PX 100");
-    cluster.running().for_each(|node| wait_for_reply(node, "DBSIZE", 0));
-}
-
-/// Stores so many thousand values of 100 bytes that all expire after the same time from now.
-fn store_expiring(server: &Server, thousands: u64, after: Duration) {
-    let (mut conn, value) = (server.connect(), "v".repeat(100));
-    let end_ms = cluster_time_ms() + after.as_millis() as u64;
-    for first in (0..thousands).map(|thousand| thousand * 1_000) {
-        let sets = (first..first + 1_000).map(|key| format!("SET key{key} {value} PXAT {end_ms}"));
-        conn.assert_reply(
-            encode_pipeline(&Vec::from_iter(sets).join("; ")),
-            "+OK\r\n".repeat(1_000),
-        );
+    for node in &cluster.nodes {
+        wait_for_reply(node, "DBSIZE", 0);
     }
-}
-
-#[test]
-#[ignore = "needs an optimized build"]
-fn memory_is_freed_when_many_values_expire_at_once_in_ci() {
-    let node = Node::memory().start();
-    let before = resident_bytes(node.pid());
-    store_expiring(&node, 100, Duration::from_secs(4));
-    let started_at = Instant::now();
-    wait_for_reply(&node, "DBSIZE", 0);
-    assert_within(15, started_at);
-    // The node has no peers, but keeps tombstones for a while: some may still come.
-    assert!(resident_bytes(node.pid()) < before + 40 * MIB as u64);
-}
-
-/// While `goes_on`, another client writes. Of its requests, one in 10,000 took longer than this.
-fn slowest(server: &Server, goes_on: impl Fn() -> bool) -> Duration {
-    let (mut conn, mut took) = (server.connect(), Vec::new());
-    while goes_on() {
-        for _ in 0..1_000 {
-            let started_at = Instant::now();
-            conn.assert_reply("SET other v\n", "OK\n");
-            took.push(started_at.elapsed());
-        }
-    }
-    took.sort();
-    took[took.len() - 1 - took.len() / 10_000]
-}
-
-/// The [`slowest`] beside a million values: before they expire, and when all do in the same second.
-fn latencies(server: &Server) -> [Duration; 2] {
-    let started_at = Instant::now();
-    put_keys(server, 1_000_000, 100);
-    let (loading, started_at) = (started_at.elapsed(), Instant::now());
-    let before = slowest(server, || started_at.elapsed() < Duration::from_secs(15));
-    let end = Instant::now() + 5 * loading;
-    store_expiring(server, 1_000, 5 * loading);
-    thread::sleep(end.saturating_duration_since(Instant::now()));
-    [before, slowest(server, || query(server, "DBSIZE") != "1")]
-}
-
-#[test]
-#[ignore = "full size: a million values, several times"]
-fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory() {
-    for node in [Node::memory(), Node::raft().with(&["--fsync=never"])] {
-        // Other work on the machine delays any request by milliseconds now and then.
-        let (node, noise) = (node.start(), Duration::from_millis(10));
-        measure_with_retries(
-            &format!("{:?}: one request in 10,000, before and during the expiry", node.options),
-            || latencies(&node),
-            |[before, meanwhile]| *meanwhile <= 2 * (*before).max(noise),
-        );
-        // The values took 140 MB. A node that is alone keeps tombstones for its first 90 seconds.
-        let started_at = Instant::now();
-        while metric(&node, "memory_used_bytes") > 14e6 {
-            assert_within(180, started_at);
-            thread::sleep(Duration::from_secs(1));
-        }
-    }
-}
-
-#[test]
-fn http_and_exports_keep_the_expiry() {
-    let [node, other] = [(); 2].map(|()| Node::memory().start());
-    let put = |target| http::request_once(&node, "PUT", target, &[], b"v").status;
-    assert_eq!((put("/keys/a?ttl=100"), put("/keys/b"), put("/keys/c?ttl=0")), (204, 204, 400));
-    assert_eq!(http::get(&node, "/keys/a").header("Ttl"), Some("100"));
-    assert_eq!(http::get(&node, "/keys/b").header("Ttl"), None);
-    other.connect().assert_reply(export(&node, "").stdout, "+OK\r\n+OK\r\n");
-    for command in ["PEXPIRETIME a", "PEXPIRETIME b"] {
-        assert_eq!(query(&other, command), query(&node, command));
-    }
-}
-
-/// On a follower, each batch of reads costs a round trip to the leader.
-#[test]
-fn one_expiring_value_does_not_cost_an_export_a_round_trip_per_key() {
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
-    let follower = &cluster[cluster.follower()];
-    put_keys(follower, 1_000, 5);
-    assert_ok(follower, "SET session value EX 3600");
-    let before = replication_number(follower, "raft_forwarded_reads");
-    assert_has(export(follower, "").stderr, "exported 1001 keys");
-    let batches = replication_number(follower, "raft_forwarded_reads") - before;
-    assert!((10..100).contains(&batches), "{batches} batches");
 }
 
 /// The leader deletes expired values only twice a second. Until then they are still in the store,
@@ -166,4 +66,196 @@ fn raft_lists_no_key_that_a_read_would_find_expired() {
             assert_eq!(connection.query(listing), expected);
         }
     }
+}
+
+/// If an expired key left no tombstone, a peer that missed the last write would bring back the
+/// value before it.
+#[test]
+fn an_expired_key_stays_expired_despite_a_partition_a_restart_and_an_older_value() {
+    const DOWNTIME_MS: u64 = 400;
+
+    let [first, mut second] = start_linked([Node::memory(), Node::disk().with(&[FAULT_INJECTION])]);
+    replicate(&first, "SET k old", &second);
+
+    // A newer value is written and expires while the second node is partitioned.
+    second.set_partitioned(true);
+    assert_ok(&first, "SET k new PX 300");
+    assert_has(query(&first, "INFO keyspace"), "keys=1,expires=1,avg_ttl=");
+    wait_for_reply(&first, "DBSIZE", 0);
+
+    // The statistics count the expiry until they are reset.
+    assert_eq!(first.connect().info("stats expired_keys"), "1");
+    assert_ok(&first, "CONFIG RESETSTAT");
+    assert_eq!(first.connect().info("stats expired_keys"), "0");
+
+    // When the partition heals, the expiry wins over the older value.
+    assert_eq!(query(&second, "GET k"), "old");
+    second.set_partitioned(false);
+    wait_for_value(&second, "k", None);
+
+    // Another value expires while its node is down.
+    assert_ok(&second, &format!("SET other v PX {DOWNTIME_MS}"));
+    second.kill();
+    thread::sleep(Duration::from_millis(DOWNTIME_MS));
+    second.restart();
+    assert_eq!(get(&second, "other"), None);
+    assert_eq!(get(&second, "k"), None);
+
+    // Neither key returns when the nodes are linked again.
+    wait_for_peer_state(&first, second.port, "live");
+    wait_for_reply(&first, "DBSIZE", 0);
+    wait_for_reply(&second, "DBSIZE", 0);
+}
+
+#[test]
+fn http_and_exports_keep_the_expiry() {
+    let node = Node::memory().start();
+
+    // Over HTTP, a parameter sets the time to live, and a header reports it.
+    for (target, status) in [("/keys/a?ttl=100", 204), ("/keys/b", 204), ("/keys/c?ttl=0", 400)] {
+        let response = http::request_once(&node, "PUT", target, &[], b"v");
+        assert_eq!(response.status, status, "{target}");
+    }
+    assert_eq!(http::get(&node, "/keys/a").header("Ttl"), Some("100"));
+    assert_eq!(http::get(&node, "/keys/b").header("Ttl"), None);
+
+    // A node that imports the keys gets the same expiry times, to the millisecond.
+    let importer = Node::memory().start();
+    importer.connect().assert_reply(export(&node, "").stdout, "+OK\r\n+OK\r\n");
+    for command in ["PEXPIRETIME a", "PEXPIRETIME b"] {
+        assert_eq!(query(&importer, command), query(&node, command));
+    }
+}
+
+/// On a follower, each batch of reads costs a round trip to the leader.
+#[test]
+fn one_expiring_value_does_not_cost_an_export_a_round_trip_per_key() {
+    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    let follower = &cluster[cluster.follower()];
+    put_keys(follower, 1_000, 5);
+    assert_ok(follower, "SET session value EX 3600");
+    let batches_before = replication_number(follower, "raft_forwarded_reads");
+
+    assert_has(export(follower, "").stderr, "exported 1001 keys");
+
+    // The lower bound shows that the counter sees the export's reads at all.
+    let batches = replication_number(follower, "raft_forwarded_reads") - batches_before;
+    assert!((10..100).contains(&batches), "{batches} batches for 1,001 keys");
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn memory_is_freed_when_many_values_expire_at_once_in_ci() {
+    const KEY_COUNT: usize = 100_000;
+    const TIME_TO_LIVE: Duration = Duration::from_secs(4);
+    const REMOVAL_SECS_MAX: u64 = 15;
+    // The node has no peers, but keeps tombstones for a while, because a peer may still join.
+    const GROWTH_BYTES_MAX: u64 = 40 * MIB as u64;
+
+    let node = Node::memory().start();
+    let bytes_before = resident_bytes(node.pid());
+
+    store_expiring_keys(&node, KEY_COUNT, TIME_TO_LIVE);
+    let stored_at = Instant::now();
+    wait_for_reply(&node, "DBSIZE", 0);
+
+    assert_within(REMOVAL_SECS_MAX, stored_at);
+    assert!(resident_bytes(node.pid()) < bytes_before + GROWTH_BYTES_MAX);
+}
+
+#[test]
+#[ignore = "full size: a million values, several times"]
+fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory() {
+    // Other work on the machine delays any request by milliseconds now and then.
+    const NOISE: Duration = Duration::from_millis(10);
+    // A tenth of the 140 MB that the values take.
+    const REMAINING_BYTES_MAX: f64 = 14e6;
+    // A node that is alone keeps tombstones for its first 90 seconds.
+    const FREEING_SECS_MAX: u64 = 180;
+
+    for node in [Node::memory(), Node::raft().with(&["--fsync=never"])] {
+        let node = node.start();
+
+        measure_with_retries(
+            &format!("{:?}: one request in 10,000, before and during the expiry", node.options),
+            || measure_latencies_around_expiry(&node),
+            |latencies| latencies.during <= 2 * latencies.before.max(NOISE),
+        );
+
+        // This takes too long for `wait_until`.
+        let expired_at = Instant::now();
+        while metric(&node, "memory_used_bytes") > REMAINING_BYTES_MAX {
+            assert_within(FREEING_SECS_MAX, expired_at);
+            thread::sleep(Duration::from_secs(1));
+        }
+    }
+}
+
+/// Stores `key0`, `key1` and so on, which all expire at the same instant, `delay` from now. `count`
+/// must be a multiple of 1,000.
+fn store_expiring_keys(server: &Server, count: usize, delay: Duration) {
+    const PIPELINE_LEN: usize = 1_000;
+
+    let mut connection = server.connect();
+    let value = "v".repeat(VALUE_BYTES);
+    let expiry_ms = cluster_time_ms() + delay.as_millis() as u64;
+
+    for first in (0..count).step_by(PIPELINE_LEN) {
+        let mut requests = Vec::new();
+        for number in first..first + PIPELINE_LEN {
+            requests.push(format!("SET key{number} {value} PXAT {expiry_ms}"));
+        }
+        let pipeline = encode_pipeline(&requests.join("; "));
+        connection.assert_reply(pipeline, "+OK\r\n".repeat(PIPELINE_LEN));
+    }
+}
+
+/// A client's tail latency on a node with a million keys, before and while they expire.
+#[derive(Debug)]
+struct Latencies {
+    before: Duration,
+    during: Duration,
+}
+
+/// Stores a million keys, makes them all expire at once, and returns when they are gone.
+fn measure_latencies_around_expiry(server: &Server) -> Latencies {
+    const KEY_COUNT: usize = 1_000_000;
+    const BASELINE_DURATION: Duration = Duration::from_secs(15);
+
+    let loading_started_at = Instant::now();
+    put_keys(server, KEY_COUNT, VALUE_BYTES);
+    let loading_time = loading_started_at.elapsed();
+
+    let baseline_started_at = Instant::now();
+    let before = measure_tail_latency(server, || baseline_started_at.elapsed() < BASELINE_DURATION);
+
+    // Leave enough time to write all keys again before they expire.
+    let delay = 5 * loading_time;
+    let expires_at = Instant::now() + delay;
+    store_expiring_keys(server, KEY_COUNT, delay);
+    thread::sleep(expires_at.saturating_duration_since(Instant::now()));
+
+    // Only the key that the measurement itself writes will remain.
+    let during = measure_tail_latency(server, || query(server, "DBSIZE") != "1");
+    Latencies { before, during }
+}
+
+/// Writes one key over and over while `should_continue` returns true. Returns the latency that only
+/// one write in 10,000 has exceeded.
+fn measure_tail_latency(server: &Server, should_continue: impl Fn() -> bool) -> Duration {
+    const WRITES_PER_ROUND: usize = 1_000;
+
+    let mut connection = server.connect();
+    let mut latencies = Vec::new();
+    while should_continue() {
+        for _ in 0..WRITES_PER_ROUND {
+            let started_at = Instant::now();
+            connection.assert_reply("SET other v\n", "OK\n");
+            latencies.push(started_at.elapsed());
+        }
+    }
+
+    latencies.sort();
+    let outliers = latencies.len() / 10_000;
+    latencies[latencies.len() - 1 - outliers]
 }

@@ -1,7 +1,13 @@
 //! A node without peers executes read-modify-write commands, such as counters, conditional writes
 //! and transactions that use them. Once it has a peer, it refuses them with a reason.
 
-use crate::common::*;
+use std::thread;
+use std::time::Duration;
+
+use crate::common::{
+    FAULT_INJECTION, Node, Server, assert_like, free_port, peer_row, start_and_connect,
+    start_linked, transcript_steps, wait_for_peer_state, wait_for_value,
+};
 
 /// Commands that depend on the old value, and their replies in this order on an empty node.
 const COMMANDS: &str = "
@@ -13,48 +19,28 @@ const COMMANDS: &str = "
     MSETNX a 1 b 2; MSETNX c 1 b 3                -> :1; :0
     GETDEL a; GETDEL a                            -> '1'; nil";
 
-/// What a node refuses beside a peer, and in which words.
-fn expect_refusals(conn: &mut RawConnection, peer: u16) {
-    let unchanged = "MGET n a b c -> [nil, nil, '2', nil]";
-    conn.check(unchanged);
-    let refusal = format!(
-        "-ERR a node with peers such as localhost:{peer} refuses this, because two nodes could do \
-         it at the same time; start all nodes with --raft, or remove peers that are gone with \
-         PEER FORGET (not stored)"
-    );
-    for command in transcript_steps(COMMANDS).flat_map(|(requests, _)| requests.split("; ")) {
-        assert_eq!(conn.query(command), refusal, "{command}");
-    }
-    let refusal = "WATCH, and commands that depend on the old value (such as INCR or SET NX), need \
-                   --raft on a node that has peers, even inside MULTI; nothing was changed. To use \
-                   them, run all nodes with --raft";
-    // An error at `MULTI` would make phpredis and Predis assign every later reply to the wrong
-    // command.
-    conn.check("MULTI; SET n 1; FLUSHALL; INCR n -> +OK; +QUEUED; +QUEUED; +QUEUED");
-    conn.check(&format!("EXEC -> -EXECABORT Transaction discarded: {refusal}"));
-    conn.check(&format!("WATCH b -> -ERR WATCH is not supported: {refusal}"));
-    conn.check(unchanged);
-}
-
+/// In eventual mode, two nodes could each increment the same counter, or grant the same lock, and
+/// the later write would silently replace the other.
 #[test]
 fn a_node_executes_read_modify_write_commands_until_it_has_a_peer() {
-    let (first, mut conn) = start_and_connect(&[]);
-    conn.check(COMMANDS);
-    // Begun alone, and ended beside a peer.
-    conn.check("WATCH b; MULTI; INCR b -> +OK; +OK; +QUEUED");
+    let (first, mut connection) = start_and_connect(&[]);
+
+    // Alone, the node executes all of them, and has no reason to recommend Raft mode.
+    connection.check(COMMANDS);
+    connection.check("WATCH b; MULTI; INCR b -> +OK; +OK; +QUEUED");
     assert!(!first.log().contains("--raft"), "{}", first.log());
 
+    // A peer joins while that transaction is still open.
     let second = Node::memory().peer(first.port).start();
-    conn.check("EXEC -> -EXECABORT Transaction discarded: WATCH, and commands that depend…");
-    for (node, other) in [(&first, &*second), (&second, &first)] {
-        wait_for_peer_state(node, other.port, "live");
-        expect_refusals(&mut node.connect(), other.port);
-        assert_like(peer_row(node, other.port).unwrap(), "… needs_raft=counters,locks,watch…");
-        let peer = format!("this node now has the peer localhost:{}", other.port);
-        node.wait_for_log(&format!("{peer}, so it refuses counters, locks and WATCH"));
-        assert_eq!(node.log().matches("refuses counters").count(), 1, "{}", node.log());
+    connection.check("EXEC -> -EXECABORT Transaction discarded: WATCH, and commands that depend…");
+
+    for (node, peer_port) in [(&first, second.port), (&*second, first.port)] {
+        wait_for_peer_state(node, peer_port, "live");
+        check_commands_are_refused(node, peer_port);
+        check_operator_is_told(node, peer_port);
     }
-    // It counts again as soon as it has no peer.
+
+    // The node increments again as soon as it has no peer.
     first.connect().check(&format!("PEER FORGET localhost:{}; INCR again -> …; :1", second.port));
 }
 
@@ -68,19 +54,71 @@ fn a_node_started_with_a_seed_refuses_to_increment() {
 /// Several client libraries wrap their pipelines in such transactions by default.
 #[test]
 fn nodes_with_peers_execute_plain_transactions_and_replicate_them() {
+    // Of two writes in the same millisecond, the one with the larger run id would win.
+    const TIME_BETWEEN_WRITES: Duration = Duration::from_millis(2);
+
     let [first, second] = start_linked([Node::memory().with(&[FAULT_INJECTION]), Node::memory()]);
-    let mut conn = first.connect();
-    conn.check("MULTI; SET a 1; GET a -> +OK; +QUEUED; +QUEUED");
-    conn.check("MSET b 2 c 3 d 4; DEL b none; EXPIRE c 100 -> +QUEUED; +QUEUED; +QUEUED");
-    conn.check("EXEC; WAIT 1 5000 -> [+OK, '1', +OK, :1, :1]; :1");
+    let mut connection = first.connect();
+
+    connection.check(
+        "MULTI; SET a 1; GET a                      -> +OK; +QUEUED; +QUEUED
+         MSET b 2 c 3 d 4; DEL b none; EXPIRE c 100 -> +QUEUED; +QUEUED; +QUEUED
+         EXEC; WAIT 1 5000                          -> [+OK, '1', +OK, :1, :1]; :1",
+    );
     second.connect().check("MGET a b c d -> ['1', nil, '3', '4']");
-    // A key that only the other node has, and then everything.
-    conn.check("PARTITION * -> +OK");
+
+    // A transaction deletes a key that only the peer has so far.
+    connection.check("PARTITION * -> +OK");
     second.connect().set("there", "1");
-    // Of two writes in one millisecond, that of the larger run id would win.
-    thread::sleep(Duration::from_millis(2));
-    conn.check("MULTI; DEL there; EXEC; HEAL -> +OK; +QUEUED; [:0]; +OK");
+    thread::sleep(TIME_BETWEEN_WRITES);
+    connection.check("MULTI; DEL there; EXEC; HEAL -> +OK; +QUEUED; [:0]; +OK");
     wait_for_value(&second, "there", None);
-    conn.check("MULTI; FLUSHALL; EXEC -> +OK; +QUEUED; [+OK]");
+
+    // A transaction deletes all keys.
+    connection.check("MULTI; FLUSHALL; EXEC -> +OK; +QUEUED; [+OK]");
     wait_for_value(&second, "a", None);
+}
+
+/// Checks that `node` refuses each of [`COMMANDS`], and transactions that depend on an old value,
+/// and that the keys stay as [`COMMANDS`] has left them.
+fn check_commands_are_refused(node: &Server, peer_port: u16) {
+    const KEYS_ARE_UNCHANGED: &str = "MGET n a b c -> [nil, nil, '2', nil]";
+    const TRANSACTION_REFUSAL: &str = "\
+        WATCH, and commands that depend on the old value (such as INCR or SET NX), need --raft on \
+        a node that has peers, even inside MULTI; nothing was changed. To use them, run all nodes \
+        with --raft";
+
+    let mut connection = node.connect();
+    connection.check(KEYS_ARE_UNCHANGED);
+
+    let refusal = format!(
+        "-ERR a node with peers such as localhost:{peer_port} refuses this, because two nodes \
+         could do it at the same time; start all nodes with --raft, or remove peers that are gone \
+         with PEER FORGET (not stored)"
+    );
+    for (commands, _replies) in transcript_steps(COMMANDS) {
+        for command in commands.split("; ") {
+            assert_eq!(connection.query(command), refusal, "{command}");
+        }
+    }
+
+    // An error at `MULTI` would make phpredis and Predis assign every later reply to the wrong
+    // command.
+    connection.check(&format!(
+        "MULTI; SET n 1; FLUSHALL; INCR n -> +OK; +QUEUED; +QUEUED; +QUEUED
+         EXEC    -> -EXECABORT Transaction discarded: {TRANSACTION_REFUSAL}
+         WATCH b -> -ERR WATCH is not supported: {TRANSACTION_REFUSAL}"
+    ));
+
+    connection.check(KEYS_ARE_UNCHANGED);
+}
+
+/// Checks that `PEERS` shows what the peer keeps `node` from doing, and that the log says so once.
+fn check_operator_is_told(node: &Server, peer_port: u16) {
+    assert_like(peer_row(node, peer_port).unwrap(), "… needs_raft=counters,locks,watch…");
+
+    node.wait_for_log(&format!(
+        "this node now has the peer localhost:{peer_port}, so it refuses counters, locks and WATCH"
+    ));
+    assert_eq!(node.log().matches("refuses counters").count(), 1, "{}", node.log());
 }

@@ -1,7 +1,9 @@
 //! `RENAME`: its replies, its atomicity, and where it is refused. `compared_with_redis` also sends
 //! it to a real Redis, and `releases::mixed_versions` to a cluster whose leader does not know it.
 
-use crate::common::*;
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, RawConnection, assert_like, start_linked, under_load,
+};
 
 const REPLIES: &str = "
     # The value and its expiry time replace those of the destination.
@@ -129,35 +131,63 @@ fn a_connection_that_allows_stale_reads_still_finds_a_new_key() {
     }
 }
 
-test_cases! {
-    concurrent_renames_lose_no_increment_on_a_single_node => {
-        let node = Node::memory().start();
-        check_no_increment_is_lost([&node; 3], 3_000)
-    };
-    concurrent_renames_lose_no_increment_in_raft_mode => {
-        let cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=never"]);
-        check_no_increment_is_lost([&cluster[0], &cluster[1], &cluster[2]], 100)
-    };
+#[test]
+fn a_reader_sees_the_value_under_exactly_one_name() {
+    const ROUNDS: usize = 500;
+
+    let node = Node::memory().start();
+    let mut renamer = node.connect();
+    renamer.set("a", "1");
+
+    under_load(
+        1,
+        |_, should_continue| {
+            let mut reader = node.connect();
+            while should_continue() {
+                reader.check("EXISTS a b -> :1");
+            }
+        },
+        || {
+            for _ in 0..ROUNDS {
+                renamer.check("RENAME a b; RENAME b a -> +OK; +OK");
+            }
+        },
+    );
+}
+
+#[test]
+fn concurrent_renames_lose_no_increment_on_a_single_node() {
+    let node = Node::memory().start();
+    check_no_increment_is_lost([&node; 3], 3_000);
+}
+
+#[test]
+fn concurrent_renames_lose_no_increment_in_raft_mode() {
+    let cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=never"]);
+    check_no_increment_is_lost([&cluster[0], &cluster[1], &cluster[2]], 100);
 }
 
 /// One client increments a counter, while two others keep moving it away and adding it up. A
 /// `RENAME` that was not atomic would drop an increment, or give the same value to both.
 fn check_no_increment_is_lost(nodes: [&Node; 3], increments: u64) {
-    let collect = |index: usize, should_continue: &dyn Fn() -> bool| {
-        let mut connection = nodes[index].connect();
-        let mut sum = 0;
-        while should_continue() {
-            sum += take_counter(&mut connection, &format!("taken:{index}"));
-        }
-        sum
-    };
-
     let mut counter = nodes[2].connect();
-    let sums = under_load(2, collect, || {
-        for _ in 0..increments {
-            counter.check("INCR hits -> :…");
-        }
-    });
+
+    let sums = under_load(
+        2,
+        |index, should_continue| {
+            let mut connection = nodes[index].connect();
+            let mut sum = 0;
+            while should_continue() {
+                sum += take_counter(&mut connection, &format!("taken:{index}"));
+            }
+            sum
+        },
+        || {
+            for _ in 0..increments {
+                counter.check("INCR hits -> :…");
+            }
+        },
+    );
 
     let rest = take_counter(&mut counter, "rest");
     assert_eq!(sums[0] + sums[1] + rest, increments);
@@ -173,25 +203,4 @@ fn take_counter(connection: &mut RawConnection, name: &str) -> u64 {
     assert_eq!(reply, "+OK");
     let value = connection.query(&format!("GET {name}"));
     value.trim_matches('\'').parse().expect("a number")
-}
-
-#[test]
-fn a_reader_sees_the_value_under_exactly_one_name() {
-    const ROUNDS: usize = 500;
-
-    let node = Node::memory().start();
-    let mut renamer = node.connect();
-    renamer.set("a", "1");
-
-    let read = |_: usize, should_continue: &dyn Fn() -> bool| {
-        let mut reader = node.connect();
-        while should_continue() {
-            reader.check("EXISTS a b -> :1");
-        }
-    };
-    under_load(1, read, || {
-        for _ in 0..ROUNDS {
-            renamer.check("RENAME a b; RENAME b a -> +OK; +OK");
-        }
-    });
 }
