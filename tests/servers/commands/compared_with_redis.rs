@@ -9,10 +9,16 @@
 //! - Each server reads its own clock, so no two commands set nearly the same expiry with `GT`.
 //! - An error message may say more than Redis's, but begins with the same text.
 
-use crate::common::*;
+use kvstore::client::{Client, Response};
 use kvstore::command::TABLE;
+use kvstore::random::Random;
 
-/// `K` stands for a key, and `V`, `N`, `P` and `F` for one of the words below.
+use crate::common::{
+    Node, RawConnection, Redis, have_redis, pick, require, seed_or, split_args, test_cases,
+};
+
+/// The templates of requests. `K` stands for a key. `V`, `N`, `P` and `F` stand for one of
+/// [`VALUES`], [`NUMBERS`], [`POSITIONS`] and [`FRACTIONS`].
 const COMMANDS: &str = "SET K V; SET K V NX; SET K V XX; SET K V GET; SET K V NX GET EX 100; \
     SET K V XX KEEPTTL; SET K V PXAT 99999999999999; SET K V EXAT 1; SET K V EX N; \
     SET K V EX 100 PX 100; SET K V NX XX; SETNX K V; SETEX K N V; PSETEX K 100000 V; \
@@ -27,167 +33,266 @@ const COMMANDS: &str = "SET K V; SET K V NX; SET K V XX; SET K V GET; SET K V NX
 const VALUES: &str = "'' 0 -1 7 10.50 abc ' 1' 007 'x y'";
 const NUMBERS: &str =
     "0 -1 100 300 x '' 1.5 9223372036854775807 -9223372036854775808 9223372036854775";
-const PLACES: &str = "0 1 3 -1 -3 12 99999999999 -0";
+const POSITIONS: &str = "0 1 3 -1 -3 12 99999999999 -0";
 const FRACTIONS: &str = "0.5 -1.25 3.0e2 x '' 5 .25";
 
-/// A request, now and then with a word too many or too few.
-fn request(random: &mut Random, sequence: u64) -> String {
-    let command = pick(random, &COMMANDS.split("; ").collect::<Vec<_>>());
-    // Counters that hold whole numbers up to the largest, or fractions, but not both.
-    let (has_fractions, is_decimal) = (sequence % 2 == 1, command.starts_with("INCRBYFLOAT"));
-    let is_sum = command.starts_with("INCR") || command.starts_with("DECR");
-    if is_sum && is_decimal != has_fractions {
-        return request(random, sequence);
-    }
-    let keys = format!("{sequence}:a {sequence}:b {sequence}:c");
-    let mut any = |of: &str| format!("'{}'", pick(random, &split_args(of)));
-    let fill_in = |word| match word {
-        "K" => any(&keys),
-        "V" => any(VALUES),
-        "N" => any(NUMBERS),
-        "P" => any(PLACES),
-        "F" => any(FRACTIONS),
-        word => word.to_string(),
-    };
-    let mut request: Vec<String> = command.split(' ').map(fill_in).collect();
-    match random.below(40) {
-        0 => drop(request.pop()),
-        1 => request.push("more".into()),
-        _ => {}
-    }
-    request.join(" ")
-}
+/// The arguments that any command may get, in any order. Repeated ones are chosen more often.
+const ARBITRARY_ARGS: &str = "a a a b b 0 7777 7777 -1 x * a* MATCH COUNT TYPE string hash ASYNC \
+                              SYNC NX XX GET GT EX KEEPTTL PERSIST default";
 
-/// Calls a test with the ports of a Redis and of a node that executes every command.
-fn with_redis_and_node(test: impl FnOnce([u16; 2])) {
-    require!(have_redis());
-    let (redis, server) = (Redis::start(&[]), Node::raft().with(&["--fsync=never"]).start());
-
-    // This waits for the election, which would delay the node's first expiry times by seconds.
-    server.connect().check("GET nobody -> nil");
-    test([redis.port, server.port]);
-}
-
-fn compare(ports: [u16; 2], sequences: u64) {
-    let mut conns = ports.map(RawConnection::connect);
-    conns[0].check("CONFIG SET proto-max-bulk-len 67108864 -> +OK");
-    for sequence in seed_or(1)..seed_or(1) + sequences {
-        let mut random = Random(sequence);
-        let requests: Vec<String> = (0..30).map(|_| request(&mut random, sequence)).collect();
-        let [theirs, ours] = conns.each_mut().map(|conn| conn.pipeline(&requests.join("; ")));
-        for (index, (theirs, ours)) in theirs.iter().zip(&ours).enumerate() {
-            let number = |reply: &str| reply.trim_matches([':', '\'']).parse::<f64>().ok();
-            let distance = number(theirs).zip(number(ours)).map(|(it, other)| (it - other).abs());
-            let is_within = |most| distance.is_some_and(|distance| distance <= most);
-            let is_same = match split_args(&requests[index])[0] {
-                _ if theirs.starts_with('-') => ours.starts_with(theirs),
-                // The rest of the sequence depends on the noise.
-                "INCRBYFLOAT" if ours != theirs && is_within(1e-9) => break,
-                // Both servers read their clocks, one after the other.
-                "PEXPIRETIME" => is_within(1_000.0),
-                "EXPIRETIME" | "TTL" => is_within(1.0),
-                _ => ours == theirs,
-            };
-            let sent = &requests[..=index];
-            assert!(is_same, "SEED={sequence}: {sent:#?}\nRedis: {theirs}\nhere: {ours}");
-        }
-    }
-}
-
-test_cases! {
-    #[ignore = "compares with a real Redis"]
-    replies_match_redis => with_redis_and_node(|ports| compare(ports, 1_000));
-    #[ignore = "full size"]
-    replies_match_redis_in_100_000_sequences =>
-        with_redis_and_node(|ports| compare(ports, 100_000));
-}
-
-/// Commands of the table that are not compared below.
+/// The commands that are not sent with [`ARBITRARY_ARGS`].
 const LEFT_OUT: [&str; 6] = [
-    // Redis does not have them, or with another meaning.
+    // Redis does not have them, or gives them another meaning.
     "PUT DELETE DELIFEQ MGETPXAT PEERS PEER PARTITION HEAL READONLY READWRITE",
     // They close the connection, or wait.
     "QUIT SHUTDOWN WAIT",
     // Values could expire between the two replies.
     "PEXPIRE PSETEX",
-    // `tests/servers/commands/transactions.rs` compares transactions.
+    // `transactions.rs` compares transactions.
     "MULTI",
-    // Errors of scripts have other messages: `tests/servers/commands/scripts.rs` compares their
-    // codes.
+    // The errors of scripts have other messages, so `scripts.rs` compares only their codes.
     "EVAL SCRIPT",
-    // They show the server itself: `tests/servers/interop/redis_tools.rs` compares the forms of the
-    // replies.
+    // They describe the server itself. `interop/redis_tools.rs` compares the replies' formats.
     "INFO ROLE CLIENT CLUSTER COMMAND CONFIG HELLO FUNCTION",
 ];
-const WORDS: &str = "a a a b b 0 7777 7777 -1 x * a* MATCH COUNT TYPE string hash ASYNC SYNC NX XX \
-                     GET GT EX KEEPTTL PERSIST default";
 
-/// What is meant to differ.
-fn differs(words: &[&str]) -> bool {
-    match words {
-        // Too many words: Redis has other messages for these.
+test_cases! {
+    #[ignore = "compares with a real Redis"]
+    replies_match_redis => check_random_sequences(1_000);
+    #[ignore = "full size"]
+    replies_match_redis_in_100_000_sequences => check_random_sequences(100_000);
+}
+
+/// The commands come from the server's own table, so a new command is compared without being listed
+/// here.
+#[test]
+#[ignore = "compares with a real Redis"]
+fn arbitrary_arguments_get_the_same_replies_as_in_redis() {
+    const REQUESTS: usize = 5_000;
+    // The comparison would say little if nearly all requests were refused, or nearly none.
+    const EACH_OUTCOME_MIN: usize = 1_000;
+
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    let node = start_raft_node();
+    let mut redis_client = Client::connect(&format!("127.0.0.1:{}", redis.port)).unwrap();
+    let mut node_client = Client::connect(&format!("127.0.0.1:{}", node.port)).unwrap();
+
+    let mut random = Random(1);
+    let mut refused = 0;
+    for _ in 0..REQUESTS {
+        let args = generate_arbitrary_request(&mut random);
+        let request: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        let theirs = redis_client.request(&request).expect("Redis replies");
+        let ours = node_client.request(&request).expect("the node replies");
+
+        assert!(are_equivalent(args[0], &theirs, &ours), "{args:?}\n{theirs:?}\nhere: {ours:?}");
+        if matches!(ours, Response::Error(..)) {
+            refused += 1;
+        }
+    }
+
+    let executed = REQUESTS - refused;
+    assert!(refused.min(executed) > EACH_OUTCOME_MIN, "{refused} refused, {executed} executed");
+}
+
+/// Sends `count` sequences of requests from [`COMMANDS`] to both servers, and compares the replies.
+/// Each sequence has its own seed and its own keys, so `SEED` can repeat it alone.
+fn check_random_sequences(count: u64) {
+    const REQUESTS_PER_SEQUENCE: usize = 30;
+
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    let node = start_raft_node();
+    let mut to_redis = RawConnection::connect(redis.port);
+    let mut to_node = node.connect();
+
+    // Give Redis the node's limit for the length of a value, which is 64 MiB.
+    to_redis.check("CONFIG SET proto-max-bulk-len 67108864 -> +OK");
+
+    let first_seed = seed_or(1);
+    for seed in first_seed..first_seed + count {
+        let mut random = Random(seed);
+        let mut requests = Vec::new();
+        for _ in 0..REQUESTS_PER_SEQUENCE {
+            requests.push(generate_request(&mut random, seed));
+        }
+
+        let pipeline = requests.join("; ");
+        let their_replies = to_redis.pipeline(&pipeline);
+        let our_replies = to_node.pipeline(&pipeline);
+        assert_same_replies(seed, &requests, &their_replies, &our_replies);
+    }
+}
+
+/// Starts a single Raft node, which executes every command, and waits until it is the leader.
+fn start_raft_node() -> Node {
+    let node = Node::raft().with(&["--fsync=never"]).start();
+
+    // This waits for the election, which would delay the node's first expiry times by seconds.
+    node.connect().check("GET nobody -> nil");
+    node
+}
+
+/// Fills in one of [`COMMANDS`]. Now and then, the request has an argument too many or too few.
+fn generate_request(random: &mut Random, seed: u64) -> String {
+    let keys = format!("{seed}:a {seed}:b {seed}:c");
+
+    let mut args = Vec::new();
+    for placeholder in pick_template(random, seed).split(' ') {
+        let choices = match placeholder {
+            "K" => &keys,
+            "V" => VALUES,
+            "N" => NUMBERS,
+            "P" => POSITIONS,
+            "F" => FRACTIONS,
+            literal => {
+                args.push(literal.to_string());
+                continue;
+            }
+        };
+        args.push(format!("'{}'", pick(random, &split_args(choices))));
+    }
+
+    match random.below(40) {
+        0 => args.truncate(args.len() - 1),
+        1 => args.push("more".into()),
+        _ => {}
+    }
+    args.join(" ")
+}
+
+/// Picks one of [`COMMANDS`]. A sequence with an odd seed adds only fractions to its counters, and
+/// one with an even seed adds only integers, up to the largest.
+fn pick_template(random: &mut Random, seed: u64) -> &'static str {
+    let templates: Vec<&str> = COMMANDS.split("; ").collect();
+    let wants_fractions = seed % 2 == 1;
+
+    loop {
+        let template = pick(random, &templates);
+        let is_addition = template.starts_with("INCR") || template.starts_with("DECR");
+        let adds_fraction = template.starts_with("INCRBYFLOAT");
+        if !is_addition || adds_fraction == wants_fractions {
+            return template;
+        }
+    }
+}
+
+/// Asserts that the replies to a sequence agree, apart from the known differences.
+fn assert_same_replies(
+    seed: u64,
+    requests: &[String],
+    their_replies: &[String],
+    our_replies: &[String],
+) {
+    const ROUNDING_ERROR_MAX: f64 = 1e-9;
+    // The servers read their clocks one after the other.
+    const CLOCK_DIFFERENCE_SECS_MAX: f64 = 1.0;
+
+    for (index, request) in requests.iter().enumerate() {
+        let theirs = &their_replies[index];
+        let ours = &our_replies[index];
+        let name = split_args(request)[0];
+
+        if name == "INCRBYFLOAT" && ours != theirs && are_close(theirs, ours, ROUNDING_ERROR_MAX) {
+            // The servers now hold different values, so later replies may differ too.
+            return;
+        }
+
+        let is_same = if theirs.starts_with('-') {
+            ours.starts_with(theirs)
+        } else {
+            match name {
+                "PEXPIRETIME" => are_close(theirs, ours, 1_000.0 * CLOCK_DIFFERENCE_SECS_MAX),
+                "EXPIRETIME" | "TTL" => are_close(theirs, ours, CLOCK_DIFFERENCE_SECS_MAX),
+                _ => ours == theirs,
+            }
+        };
+        let sent = &requests[..=index];
+        assert!(is_same, "SEED={seed}: {sent:#?}\nRedis: {theirs}\nhere: {ours}");
+    }
+}
+
+/// Returns whether both replies are numbers that differ by at most `tolerance`.
+fn are_close(theirs: &str, ours: &str, tolerance: f64) -> bool {
+    match (parse_number(theirs), parse_number(ours)) {
+        (Some(theirs), Some(ours)) => (theirs - ours).abs() <= tolerance,
+        _ => false,
+    }
+}
+
+/// Parses a reply such as `:7` or `'0.5'`.
+fn parse_number(reply: &str) -> Option<f64> {
+    reply.trim_matches([':', '\'']).parse().ok()
+}
+
+/// Returns a command of the table with up to five of [`ARBITRARY_ARGS`].
+fn generate_arbitrary_request(random: &mut Random) -> Vec<&'static str> {
+    let choices = split_args(ARBITRARY_ARGS);
+    let left_out = LEFT_OUT.map(split_args).concat();
+
+    loop {
+        let spec = &TABLE[random.below(TABLE.len() as u64) as usize];
+        let mut args = vec![spec.name];
+        for _ in 0..random.below(6) {
+            args.push(pick(random, &choices));
+        }
+
+        // Most random requests have the wrong number of arguments, so keep only a few of those.
+        if !spec.accepts_arg_count(args.len()) && !random.one_in(8) {
+            continue;
+        }
+        if !left_out.contains(&spec.name) && !is_known_to_differ(&args) {
+            return args;
+        }
+    }
+}
+
+/// Returns whether a node deliberately replies to this request differently than Redis does.
+fn is_known_to_differ(args: &[&str]) -> bool {
+    match args {
+        // Redis has other messages for too many arguments.
         ["FLUSHALL" | "FLUSHDB", _, _, ..] | ["AUTH", _, _, _, ..] | ["EXEC", _, ..] => true,
-        // Redis takes it for a very large number.
-        ["SCAN", ..] => words.contains(&"-1"),
-        // An option that stands there twice is refused.
+        // Redis reads the cursor -1 as a very large number.
+        ["SCAN", ..] => args.contains(&"-1"),
+        // A repeated option.
         ["SET", _, _, "KEEPTTL", "KEEPTTL"] => true,
-        // A bad time is refused before the key is looked at.
+        // A node refuses an invalid time before it looks up the key.
         ["GETEX", _, "EX", time] => *time != "7777",
         _ => false,
     }
 }
 
-/// Whether two replies to a command of this name say the same.
-fn is_same(name: &str, theirs: &Response, ours: &Response) -> bool {
-    let sorted = |keys: &[Response]| {
-        let mut keys: Vec<String> = keys.iter().map(|key| format!("{key:?}")).collect();
-        keys.sort();
-        keys
-    };
+/// Returns whether two replies to the command `name` mean the same.
+fn are_equivalent(name: &str, theirs: &Response, ours: &Response) -> bool {
+    // The servers read their clocks one after the other. This is a second, for a reply in
+    // milliseconds.
+    const TIME_TOLERANCE: u64 = 1_000;
+
     match (theirs, ours) {
         (Response::Error(code, text), Response::Error(our_code, our_text)) => {
             code == our_code && our_text.starts_with(text)
         }
         (Response::Array(theirs), Response::Array(ours)) if name == "KEYS" => {
-            sorted(theirs) == sorted(ours)
+            sort_keys(theirs) == sort_keys(ours)
         }
-        // Each lists the keys in an order of its own, and ends its steps elsewhere.
+        // Each server scans in its own order, and ends its pages at other keys.
         (Response::Array(_), Response::Array(_)) if name == "SCAN" => true,
-        // Both servers read their clocks.
         (Response::Array(theirs), Response::Array(ours)) if name == "TIME" => {
             theirs.len() == ours.len()
         }
         (Response::Integer(theirs), Response::Integer(ours))
             if name.contains("TTL") || name.contains("TIME") =>
         {
-            theirs.abs_diff(*ours) < 1_000
+            theirs.abs_diff(*ours) < TIME_TOLERANCE
         }
         _ => theirs == ours,
     }
 }
 
-#[test]
-#[ignore = "compares with a real Redis"]
-fn arbitrary_arguments_get_the_same_replies_as_in_redis() {
-    with_redis_and_node(compare_any_words);
-}
-
-fn compare_any_words(ports: [u16; 2]) {
-    let mut clients = ports.map(|port| Client::connect(&format!("127.0.0.1:{port}")).unwrap());
-    let (some, left_out) = (split_args(WORDS), LEFT_OUT.map(split_args).concat());
-    let (mut random, mut refused, mut done) = (Random(1), 0, 0);
-    while refused + done < 5_000 {
-        let row = &TABLE[random.below(TABLE.len() as u64) as usize];
-        let mut words = vec![row.name];
-        words.extend((0..random.below(6)).map(|_| pick(&mut random, &some)));
-        let is_odd = !row.accepts_arg_count(words.len()) && random.below(8) > 0;
-        if left_out.contains(&row.name) || is_odd || differs(&words) {
-            continue;
-        }
-        let bytes: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let [theirs, ours] = clients.each_mut().map(|it| it.request(&bytes).expect("a reply"));
-        assert!(is_same(row.name, &theirs, &ours), "{words:?}\n{theirs:?}\nhere: {ours:?}");
-        *if matches!(ours, Response::Error(..)) { &mut refused } else { &mut done } += 1;
-    }
-    assert!(refused.min(done) > 1_000, "{refused} commands were refused, {done} were not");
+/// Returns the elements of a reply to `KEYS` as sorted text.
+fn sort_keys(keys: &[Response]) -> Vec<String> {
+    let mut keys: Vec<String> = keys.iter().map(|key| format!("{key:?}")).collect();
+    keys.sort();
+    keys
 }
