@@ -1,162 +1,119 @@
-//! Lua scripts return the same results as in a real Redis, and a script that never ends is stopped
-//! with an error.
+//! Lua scripts are atomic, are cached by their hash, and return the same results as in a real
+//! Redis. `script_limits.rs` tests the scripts that a node refuses or stops.
 
-use crate::common::*;
+use kvstore::random::Random;
 
-/// Whole scripts, each with the rest of its request.
-fn scripts() -> Vec<Vec<&'static str>> {
-    let scripts = include_str!("scripts.lua").split("\n-- EVAL ").skip(1);
-    let request = |(rest, script)| [vec!["EVAL", script], Vec::from_iter(str::split(rest, ' '))];
-    scripts.map(|text| request(text.split_once('\n').unwrap()).concat()).collect()
-}
+use super::random_scripts::generate_script;
+use crate::common::{
+    FAST_ELECTIONS, NIL, Node, RaftCluster, RawConnection, Redis, Server, assert_like, client,
+    format_reply, have_redis, in_threads, pick, poll, require, seed_or, start_and_connect,
+};
 
-/// The replies of this server and of Redis to a request.
-fn replies(conns: &mut [RawConnection; 2], words: &[&str]) -> [String; 2] {
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    conns.each_mut().map(|conn| match conn.call(&words) {
-        // Only the code of an error, because Redis has other messages.
-        error if error.starts_with('-') => error.split(' ').next().unwrap().into(),
-        reply => reply,
-    })
-}
+/// Reads and writes in separate calls, so it would lose increments if scripts were not atomic.
+const INCREMENT: &str = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
 
-/// Runs a script with the key `key`.
-fn eval(conn: &mut RawConnection, script: &str, arguments: &[&[u8]]) -> String {
-    conn.call(&[&[b"EVAL", script.as_bytes(), b"1", b"key"], arguments].concat())
-}
+/// The SHA-1 of the script `return ARGV[1]`.
+const ECHO_HASH: &str = "098e0f0d1448c0a81dafe820f66d460eb09263da";
 
-const PROLOGUE: &str = "local a, b, t = ARGV[1], 2, { 4, '5', 6, x = 'y' }
-    local function f(x, y) if y then return x, y end return y end
-    local function show(value)
-      if type(value) == 'table' then return '{' .. #value .. '}' end
-      return type(value):sub(1, 3) .. (type(value) == 'function' and '' or tostring(value))
-    end ";
-/// What generated scripts consist of. `E` stands for an expression. No list gets a hole: how long
-/// it is then depends on how Lua keeps it.
-#[rustfmt::skip]
-const LEAVES: [&str; 20] = [
-    "1", "-2", "2.5", "1e15", "0x10", "'7'", "' 3 '", "'text'", "''", "nil", "true",
-    "false", "a", "b", "t", "t.x", "t[2]", "KEYS[1]", "ARGV[2]", "redis.call('GET', KEYS[1])",
-];
-#[rustfmt::skip]
-const EXPRESSIONS: [&str; 45] = [
-    "E + E", "E - E", "E * E", "E / E", "E % E", "E ^ E", "E .. E", "E == E", "E ~= E", "E < E",
-    "E <= E", "E > E", "E >= E", "E and E", "E or E", "E and E or E", "not E", "-E", "#E", "(E)",
-    "(f(E, E))", "f(E)", "E + E * E", "E .. E .. E", "E - E - E", "math.floor(E)", "math.ceil(E)",
-    "math.max(E, E)", "math.min(E, E, E)", "math.abs(E)", "tonumber(E)", "string.sub(E, E, E)",
-    "string.format('%s|%5.1f|%-4d|%03d|%g', E, E, E, E, E)", "string.format('%.3s%%%2d', E, E)",
-    "string.upper(E)", "string.len(E)", "#{ f(E, E) }", "({ E, E })[E]", "type(E)",
-    "table.concat({ E, E }, E)", "table.concat({ 1, E, 3 }, E, 2, 3)", "tonumber(E, 16)",
-    "(unpack({ 1, E, 3 }, 2))", "#{ f(1, E), x = E }", "'-0x1F' + E",
-];
-#[rustfmt::skip]
-const STATEMENTS: [&str; 26] = [
-    "a = E", "b = E", "a, b = b, E", "t[#t + 1] = E", "t.x = E", "t[not (E)] = E", "local a = E",
-    "f(E, E)", "table.insert(t, (E))", "table.insert(t, 1, E or 0)", "b = table.remove(t)",
-    "b = table.remove(t, 1)", "t[#t] = nil", "t = { E or 1, ['x'] = E, E or 2; }",
-    "if E then a = E elseif E then b = E else t.x = E end",
-    "for i = 1, 3 do if i == b then break end a = E end", "for i = 3, 1, -0.5 do b = i a = E end",
-    "for key, value in ipairs(t) do b = value a = E end",
-    "b = 0 for _ in pairs(t) do b = b + 1 end", "f = function(x) return E, x end",
-    "do local b = E a = b end", "a = { f(E) }", "while b do b = nil a = E end",
-    "redis.pcall('SET', KEYS[1], E)", "a, t.x, b = E, E", "t.x, t[a == b], t.x = f(E, E)",
-];
+#[test]
+fn concurrent_scripts_lose_no_increment() {
+    const CLIENTS: usize = 8;
+    const INCREMENTS_PER_CLIENT: usize = 200;
 
-/// Fills expressions into a part of a script.
-fn generated(part: &str, depth: u64, random: &mut Random) -> String {
-    let mut parts = part.split('E');
-    let mut text = parts.next().unwrap_or_default().to_string();
-    for behind in parts {
-        // `E` also stands in names such as `KEYS`.
-        if text.ends_with(|letter: char| letter.is_ascii_uppercase()) {
-            text = text + "E" + behind;
-            continue;
+    let server = Server::start(&[]);
+
+    in_threads(CLIENTS, |_| {
+        let mut connection = server.connect();
+        for _ in 0..INCREMENTS_PER_CLIENT {
+            let reply = eval(&mut connection, INCREMENT, &[]);
+            assert_eq!(reply, "nil");
         }
-        let from: &[&str] = if random.below(4) < depth { &EXPRESSIONS } else { &LEAVES };
-        text += &generated(pick(random, from), depth.saturating_sub(1), random);
-        text += behind;
-    }
-    text
+    });
+
+    server.connect().expect_value("key", (CLIENTS * INCREMENTS_PER_CLIENT).to_string());
 }
 
 #[test]
-fn generated_scripts_return_the_same_results_as_in_redis() {
-    const RESULT: &str = "return { show(E), show(a), show(b), show(t), show(t.x) }";
-    require!(have_redis());
-    let (server, redis) = (Server::start(&[]), Redis::start(&[]));
-    let mut conns = [server.connect(), RawConnection::connect(redis.port)];
-    let (mut random, mut errors) = (Random(seed_or(1)), 0);
-    let rounds = if cfg!(debug_assertions) { 1_000 } else { 5_000 };
-    for round in 0..rounds {
-        let mut script = PROLOGUE.to_string();
-        for _ in 0..random.below(4) {
-            script += &(generated(pick(&mut random, &STATEMENTS), 2, &mut random) + "\n");
+fn scripts_on_all_nodes_lose_no_increment() {
+    const NODES: usize = 3;
+    const INCREMENTS_PER_NODE: usize = 30;
+
+    let cluster = RaftCluster::start(NODES, &[FAST_ELECTIONS]);
+
+    in_threads(NODES, |index| {
+        for _ in 0..INCREMENTS_PER_NODE {
+            let reply =
+                poll("the script runs without a conflict", || try_increment(&cluster[index]));
+            assert_eq!(reply, NIL);
         }
-        script += &generated(RESULT, 3, &mut random);
-        // The signs of `nan` and 0 depend on the processor and on what Lua calculates ahead.
-        let [ours, theirs] = replies(&mut conns, &["EVAL", &script, "1", "key", "7", "word"])
-            .map(|reply| reply.replace("-nan", "nan").replace("num-0'", "num0'"));
-        assert_eq!(ours, theirs, "SEED={}, round {round}: {script}", seed_or(1));
-        errors += usize::from(ours == "-ERR");
-    }
-    assert!(errors < rounds / 5 * 4, "most scripts fail: {errors}");
+    });
+
+    assert_eq!(cluster.query("GET hits"), (NODES * INCREMENTS_PER_NODE).to_string());
 }
 
 #[test]
-fn scripts_return_the_same_results_as_in_redis() {
-    require!(have_redis());
-    let (server, redis) = (Server::start(&[]), Redis::start(&[]));
-    let mut conns = [server.connect(), RawConnection::connect(redis.port)];
-    let mut compare = |request: &[&str]| {
-        let [ours, theirs] = replies(&mut conns, request);
-        assert_eq!(ours, theirs, "SEED={}: {request:?}", seed_or(1));
-    };
-    let corners = include_str!("scripts_corners.lua").lines().skip(1);
-    corners.for_each(|script| compare(&["EVAL", script, "1", "corner", "7"]));
-    let (random, keys) = (&mut Random(seed_or(1)), ["a", "b", "c", "d"]);
-    for request in scripts().iter().cycle().take(10 * scripts().len()) {
-        let (key, value) = (pick(random, &keys), pick(random, &["1", "5", "7", "me", ""]));
-        let set = ["SET", key, value, "EX", "50000"];
-        compare(pick(random, &[&set[..3], &set, &["DEL", key], &["PING"]]));
-        compare(request);
-        compare(&["MGET", "a", "b", "c", "d"]);
-    }
+fn a_node_with_peers_mentions_scripts_when_it_refuses_one() {
+    let first = Server::start(&[]);
+    let second = Node::memory().peer(first.port).start();
+
+    let refusal = eval(&mut second.connect(), "return redis.call('INCR', KEYS[1])", &[]);
+
+    assert!(refusal.contains("scripts need --raft"), "{refusal}");
+    assert!(!refusal.contains("WATCH"), "{refusal}");
+}
+
+/// As in Redis, there is no rollback.
+#[test]
+fn a_script_that_fails_keeps_its_earlier_writes() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    let reply = eval(&mut connection, "redis.call('SET', KEYS[1], 'x') return 1 + {}", &[]);
+
+    assert_like(reply, "-ERR '+' cannot be applied to…");
+    connection.check("DBSIZE -> :1");
 }
 
 #[test]
 fn a_loaded_script_is_known_by_its_hash_until_it_is_flushed() {
-    let server = Server::start(&[]);
-    let (mut conn, id) = (server.connect(), "098e0f0d1448c0a81dafe820f66d460eb09263da");
-    conn.check(&format!(
-        "EVALSHA {id} 0 x             -> -NOSCRIPT …
-         SCRIPT LOAD 'return ARGV[1]' -> '{id}'
-         EVALSHA {id} 0 x             -> 'x'"
+    let (_server, mut connection) = start_and_connect(&[]);
+    connection.check(&format!(
+        "EVALSHA {ECHO_HASH} 0 x      -> -NOSCRIPT …
+         SCRIPT LOAD 'return ARGV[1]' -> '{ECHO_HASH}'
+         EVALSHA {ECHO_HASH} 0 x      -> 'x'"
     ));
-    // Scripts that are only evaluated do not evict it.
-    (0..600).for_each(|number| conn.check(&format!("EVAL 'return {number}' 0 -> :{number}")));
-    conn.check(&format!(
-        "EVALSHA {id} 0 x                 -> 'x'
-         SCRIPT EXISTS {id} other         -> [:1, :0]
-         SCRIPT FLUSH; SCRIPT EXISTS {id} -> +OK; [:0]"
+
+    overfill_script_cache(&mut connection);
+
+    connection.check(&format!(
+        "EVALSHA {ECHO_HASH} 0 x                 -> 'x'
+         SCRIPT EXISTS {ECHO_HASH} other         -> [:1, :0]
+         SCRIPT FLUSH; SCRIPT EXISTS {ECHO_HASH} -> +OK; [:0]"
     ));
 }
 
 #[test]
 fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
-    let (_server, mut conn) = start_and_connect(&[]);
-    conn.check("SELECT 3 -> +OK");
+    let (_server, mut connection) = start_and_connect(&[]);
+    connection.check("SELECT 3 -> +OK");
+
     let script = "redis.call('SELECT', 3) redis.call('SET', KEYS[1], 'three')
         redis.call('SELECT', 4) redis.call('MSET', KEYS[1], 'four', '', 'empty')
         return redis.call('GET', KEYS[1])";
-    assert_eq!(eval(&mut conn, script, &[]), "'four'");
-    conn.check("GET key; SELECT 4; MGET key '' -> 'three'; +OK; ['four', 'empty']");
-    conn.check("SELECT 0; DBSIZE -> +OK; :0");
+    assert_eq!(eval(&mut connection, script, &[]), "'four'");
+
+    // The client itself is still in database 3.
+    connection.check(
+        "GET key               -> 'three'
+         SELECT 4; MGET key '' -> +OK; ['four', 'empty']
+         SELECT 0; DBSIZE      -> +OK; :0",
+    );
 }
 
 #[test]
 fn a_comment_is_not_executed() {
-    let (_server, mut conn) = start_and_connect(&[]);
-    conn.set("key", "v");
+    let (_server, mut connection) = start_and_connect(&[]);
+    connection.set("key", "v");
+
     for (script, reply) in [
         ("--[[\nredis.call('DEL', KEYS[1])\n--]]\nreturn redis.call('EXISTS', KEYS[1])", ":1"),
         ("--[[ two ]] return 2", ":2"),
@@ -164,110 +121,151 @@ fn a_comment_is_not_executed() {
         ("--[= a line\nreturn 4 -- the end", ":4"),
         ("return 1 --[[ no end", "-…unterminated long string or comment…"),
     ] {
-        assert_like(eval(&mut conn, script, &[]), reply);
+        assert_like(eval(&mut connection, script, &[]), reply);
     }
 }
 
 #[test]
-fn a_node_with_peers_mentions_scripts_when_it_refuses_one() {
-    let first = Server::start(&[]);
-    let second = Node::memory().peer(first.port).start();
-    let refused = eval(&mut second.connect(), "return redis.call('INCR', KEYS[1])", &[]);
-    assert!(refused.contains("scripts need --raft") && !refused.contains("WATCH"), "{refused}");
+fn a_script_may_contain_bytes_that_are_not_utf8() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    let reply = connection.call(&[b"EVAL", b"return '\xe4\xff'", b"0"]);
+
+    assert_eq!(reply, r"'\xe4\xff'");
 }
 
-/// Scripts, and what their errors must contain.
-const UNSUPPORTED: &str = "
-    return string.rep('x', 9)                  -> 'string.rep'
-    return cjson.encode({})                    -> 'cjson.encode'
-    repeat until true                          -> 'repeat'
-    function f() end                           -> 'f'
-    return function(...) end                   -> '...'
-    return 1 @ 2                               -> '@'
-    return 5x                                  -> '5x'
-    total = 1                                  -> 'total'
-    if x then return 1 end                     -> 'x'
-    return math                                -> 'math'
-    return string.format('%q', 'x')            -> '%q'
-    redis.call('LPUSH', KEYS[1], 1)            -> 'LPUSH'
-    redis.call('FLUSHALL')                     -> 'FLUSHALL'
-    local flush = 'FLUSHALL' redis.call(flush) -> 'FLUSHALL'
-    local call = redis.call call('FLUSHALL')   -> 'FLUSHALL'
-    return 'no end                             -> unterminated string
-    if 1 then                                  -> unexpected end
-    return 1 end                               -> 'end'
-    return 1; return 2                         -> 'return'
-    local end = 1                              -> 'end'
-    if 1 then else elseif 2 then end           -> 'elseif'
-    return (1, 2)                              -> ','
-    for _, key in KEYS do end                  -> 'for' cannot be applied to: table
-    for key = KEYS do end                      -> 'for' cannot be applied to: table
-    for key in next, KEYS do end               -> 'next'
-    return KEYS.x.y                            -> expected a table, got nil
-    KEYS.x()                                   -> expected a function, got nil";
-
-/// The same for scripts that would take any time or memory.
-const UNBOUNDED: &str = "
-    local function f(x) return 1 + f(x) end return f()                    -> too long
-    local list = {} list[1] = list return list                            -> too deeply
-    while true do end                                                     -> too long
-    for i = 2, 1, 0 do end                                                -> too long
-    redis.call('SET', KEYS[1], 'x') for i = 1, 1e300 do end               -> too long
-    return unpack({}, 1, 1e15)                                            -> too long
-    local list = {} while true do table.insert(list, 1, {}) end           -> too long
-    local text = 'xxxxxxxx' for i = 1, 100 do text = text .. text end     -> too long
-    local s = ('%99d'):format(1) while 1 do s = ('%s%s'):format(s, s) end -> long
-    local a = {1} for i = 1, 20 do a = {a, a} end return a                -> too long
-    for i = 1, 99 do redis.call('SETRANGE', 'k' .. i, 60000000, 'x') end  -> 64 MiB";
-
 #[test]
-fn unsupported_syntax_is_named_and_unbounded_scripts_are_stopped() {
-    let (_server, mut conn) = start_and_connect(&[]);
-    let deep = format!("return {}1{}", "(".repeat(5_000), ")".repeat(5_000));
-    let parts = format!("return KEYS{}", "[1]".repeat(20_000));
-    let variables = format!("local x = 1 {} while true do x = x end", "local a ".repeat(7_000));
-    let long = [
-        (&*deep, "nested too deeply"),
-        (&parts, "expected a table, got nil"),
-        (&variables, "too long"),
-    ];
-    for (script, named) in
-        transcript_steps(UNSUPPORTED).chain(transcript_steps(UNBOUNDED)).chain(long)
-    {
-        let reply = eval(&mut conn, script, &[]);
-        assert!(reply.starts_with("-ERR ") && reply.contains(named), "{script:.60}: {reply}");
+fn scripts_return_the_same_results_as_in_redis() {
+    const ROUNDS: usize = 10;
+
+    require!(have_redis());
+    let mut servers = NodeAndRedis::start();
+
+    // Corner cases of the language, one to a line. The first line is a comment.
+    for script in include_str!("scripts_corners.lua").lines().skip(1) {
+        servers.assert_same_reply(&["EVAL", script, "1", "corner", "7"]);
     }
-    // One of these scripts has written a key, but an error from a limit changes nothing.
-    conn.check("DBSIZE -> :0");
 
-    // As in Redis, what a script has done before an error of its own stays.
-    let reply = eval(&mut conn, "redis.call('SET', KEYS[1], 'x') return 1 + {}", &[]);
-    assert_like(reply, "-ERR '+' cannot be applied to…");
-    conn.check("DBSIZE -> :1");
-}
-
-#[test]
-fn concurrent_scripts_lose_no_increment() {
-    let server = Server::start(&[]);
-    let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
-    in_threads(8, |_| {
-        let mut conn = server.connect();
-        assert!((0..200).all(|_| eval(&mut conn, script, &[]) == "nil"));
-    });
-    server.connect().expect_value("key", "1600");
-}
-
-#[test]
-fn a_script_accepts_any_bytes_and_is_charged_only_for_copying_long_values() {
-    let server = Server::start(&[]);
-    let (mut conn, long) = (server.connect(), vec![b'x'; 10 * MIB]);
-    assert_eq!(conn.call(&[b"EVAL", b"return '\xe4\xff'", b"0"]), r"'\xe4\xff'");
-    let compares = "for i = 1, 9 do if ARGV[1] == '' then return 0 end end return #ARGV[1]";
-    assert_eq!(eval(&mut conn, compares, &[&long]), ":10485760");
-    // A copy counts even if the script drops it.
-    conn.set("long", &long);
-    for copy in ["redis.error_reply(ARGV[1])", "redis.call('GETRANGE', 'long', 0, 0)"] {
-        let script = format!("while true do local copy = {copy} end");
-        assert_like(eval(&mut conn, &script, &[&long]), "-ERR …");
+    // Realistic scripts. Random changes to their keys send them down different branches.
+    let requests = parse_realistic_scripts();
+    let mut random = Random(seed_or(1));
+    for _ in 0..ROUNDS {
+        for request in &requests {
+            servers.assert_same_reply(&generate_key_change(&mut random));
+            servers.assert_same_reply(request);
+            servers.assert_same_reply(&["MGET", "a", "b", "c", "d"]);
+        }
     }
+}
+
+#[test]
+fn generated_scripts_return_the_same_results_as_in_redis() {
+    const ROUNDS: usize = if cfg!(debug_assertions) { 1_000 } else { 5_000 };
+    // All errors compare as equal, so enough scripts must get as far as a result.
+    const ERRORS_MAX: usize = ROUNDS / 5 * 4;
+
+    require!(have_redis());
+    let mut servers = NodeAndRedis::start();
+    let seed = seed_or(1);
+    let mut random = Random(seed);
+
+    let mut errors = 0;
+    for round in 0..ROUNDS {
+        let script = generate_script(&mut random);
+        let request = ["EVAL", &script, "1", "key", "7", "word"];
+        let ours = remove_unstable_signs(&call(&mut servers.to_node, &request));
+        let theirs = remove_unstable_signs(&call(&mut servers.to_redis, &request));
+
+        assert_eq!(ours, theirs, "SEED={seed}, round {round}: {script}");
+        if ours == "-ERR" {
+            errors += 1;
+        }
+    }
+
+    assert!(errors < ERRORS_MAX, "{errors} of {ROUNDS} scripts have failed");
+}
+
+/// Runs a script with the key `key` and these arguments, and returns the reply.
+pub(super) fn eval(connection: &mut RawConnection, script: &str, args: &[&[u8]]) -> String {
+    let mut request = vec![b"EVAL", script.as_bytes(), b"1", b"key"];
+    request.extend(args);
+    connection.call(&request)
+}
+
+/// Runs [`INCREMENT`] on the key `hits`, and returns the reply. Returns `None` if the node has
+/// given up because other clients kept changing the key.
+fn try_increment(node: &Node) -> Option<String> {
+    let request = [b"EVAL", INCREMENT.as_bytes(), b"1", b"hits"];
+    let reply = format_reply(client(node).request(&request).expect("get a reply"));
+    if reply.ends_with("(nothing was changed)") { None } else { Some(reply) }
+}
+
+/// Evaluates more distinct scripts than the 500 that a node caches.
+fn overfill_script_cache(connection: &mut RawConnection) {
+    for number in 0..600 {
+        connection.check(&format!("EVAL 'return {number}' 0 -> :{number}"));
+    }
+}
+
+/// A node and a real Redis, with a connection to each.
+struct NodeAndRedis {
+    to_node: RawConnection,
+    to_redis: RawConnection,
+    _node: Server,
+    _redis: Redis,
+}
+
+impl NodeAndRedis {
+    fn start() -> NodeAndRedis {
+        let (node, to_node) = start_and_connect(&[]);
+        let redis = Redis::start(&[]);
+        let to_redis = RawConnection::connect(redis.port);
+        NodeAndRedis { to_node, to_redis, _node: node, _redis: redis }
+    }
+
+    /// Sends `request` to both servers, and asserts that they reply alike.
+    #[track_caller]
+    fn assert_same_reply(&mut self, request: &[&str]) {
+        let ours = call(&mut self.to_node, request);
+        let theirs = call(&mut self.to_redis, request);
+        assert_eq!(ours, theirs, "SEED={}: {request:?}", seed_or(1));
+    }
+}
+
+/// Sends a request, and returns the reply. An error is cut down to its code, because Redis has
+/// other messages.
+fn call(connection: &mut RawConnection, request: &[&str]) -> String {
+    let args: Vec<&[u8]> = request.iter().map(|arg| arg.as_bytes()).collect();
+    let reply = connection.call(&args);
+    if reply.starts_with('-') { reply.split(' ').next().unwrap().into() } else { reply }
+}
+
+/// Returns an `EVAL` request for each script in `scripts.lua`.
+fn parse_realistic_scripts() -> Vec<Vec<&'static str>> {
+    let mut requests = Vec::new();
+    for section in include_str!("scripts.lua").split("\n-- EVAL ").skip(1) {
+        let (keys_and_args, script) = section.split_once('\n').unwrap();
+        let mut request = vec!["EVAL", script];
+        request.extend(keys_and_args.split(' '));
+        requests.push(request);
+    }
+    requests
+}
+
+/// Returns a request that sets or deletes one of the keys of `scripts.lua`, or changes nothing.
+fn generate_key_change(random: &mut Random) -> Vec<&'static str> {
+    let key = pick(random, &["a", "b", "c", "d"]);
+    let value = pick(random, &["1", "5", "7", "me", ""]);
+    match random.below(4) {
+        0 => vec!["SET", key, value],
+        1 => vec!["SET", key, value, "EX", "50000"],
+        2 => vec!["DEL", key],
+        _ => vec!["PING"],
+    }
+}
+
+/// Removes the signs of `nan` and 0 from the result of a generated script. They depend on the
+/// processor, and on which constants Lua folds when it compiles the script.
+fn remove_unstable_signs(reply: &str) -> String {
+    reply.replace("-nan", "nan").replace("num-0'", "num0'")
 }

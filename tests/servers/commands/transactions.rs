@@ -1,38 +1,25 @@
-//! Transactions with `--raft` and on a single node: the replies match a real Redis, and the default
-//! pipelines of client libraries work. `faults::histories` tests them while nodes are killed.
+//! With `--raft` and on a single node, a transaction takes effect completely or not at all. Its
+//! replies match a real Redis, and the default pipelines of client libraries work.
+//! `faults::histories` tests transactions while nodes are killed.
 
-use crate::common::*;
+use std::path::Path;
 
-#[test]
-fn a_client_that_loses_its_connection_does_not_continue_outside_its_transaction() {
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
-    for [begin, rest @ ..] in
-        [["MULTI", "SET k v", "DEL other", "EXEC"], ["WATCH k", "MULTI", "SET k v", "EXEC"]]
-    {
-        let mut client = cluster.client();
-        assert_eq!(format_reply(client.request(&split_byte_args(begin)).expect("begun")), "OK");
-        let node = cluster
-            .nodes
-            .iter_mut()
-            .find(|node| node.client_address() == client.address())
-            .unwrap();
-        node.kill();
-        for command in rest {
-            assert_has(
-                client.request(&split_byte_args(command)).unwrap_err().to_string(),
-                "its transaction",
-            );
-        }
-        // There may be no leader yet.
-        assert_eq!(poll("it is answered", || client.get("k").ok()), None);
-        node.restart();
-    }
-}
+use kvstore::client::{Client, Response, encode_request};
+use kvstore::random::Random;
+use redis::Commands;
 
-/// Commands of which `$kept`, `$gone`, `$key` and `$value` are replaced at random. A watched key is
-/// never deleted: one that was absent, created and deleted again counts as unchanged here. The last
-/// four have wrong arguments, which give errors among the replies. `SELECT` of another database is
-/// left out: Redis queues it, and a node refuses it.
+use crate::common::{
+    FAST_ELECTIONS, MIB, Node, RaftCluster, Redis, Server, assert_has, client, client_script,
+    expect_ok, format_reply, have, have_client, have_library, node_js, pick, poll, python, require,
+    split_byte_args, start_and_connect, with_timeout,
+};
+
+/// The commands for the comparison with Redis. `$kept`, `$gone`, `$key` and `$value` are replaced
+/// at random. The last four have invalid arguments, which give errors among the replies of `EXEC`.
+///
+/// Two known differences are left out. A watched key is never deleted, because a key that was
+/// absent, created and deleted again counts as unchanged here. And there is no `SELECT` of another
+/// database, which Redis queues and a node refuses.
 const COMMANDS: &str = "\
     MULTI; MULTI; EXEC; EXEC; DISCARD; NONSENSE; GET; WATCH $kept; UNWATCH; \
     SET $key $value; SET $key $value NX; SET $key $value XX GET; \
@@ -45,80 +32,43 @@ const COMMANDS: &str = "\
     PING; ECHO hello; SELECT 0; \
     SET $key 1 EX 0; EXPIRE $key soon; INCRBY $key 1.5; MSET $key 1 other";
 
-fn any_command(random: &mut Random) -> String {
-    let mut any = |from: &[&str]| pick(random, from).to_string();
-    let (kept, gone) = (any(&["a", "b"]), any(&["x", "y"]));
-    let (key, value) = (any(&[&kept, &gone]), any(&["1", "text", "20"]));
-    let command = any(&Vec::from_iter(COMMANDS.split("; ")));
-    let command = command.replace("$kept", &kept).replace("$gone", &gone);
-    command.replace("$key", &key).replace("$value", &value)
-}
-
-/// Two clients send the same random commands to kvstore and to a real Redis.
-#[test]
-#[ignore = "compares with a real Redis"]
-fn replies_match_redis() {
-    require!(have("redis-server", "redis-server"));
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS, "--fsync=never"]);
-    let alone = Node::memory().start();
-    for nodes in [[&cluster[0], &cluster[1]], [&alone, &alone]] {
-        let redis = Redis::start(&[]);
-        let at_redis = || Client::connect(&format!("localhost:{}", redis.port)).expect("it serves");
-        let mut pairs = nodes.map(|node| [at_redis(), client(node)]);
-        let (mut random, mut executed) = (Random(1), 0);
-        for _ in 0..8_000 {
-            let (client, command) = (random.below(2) as usize, any_command(&mut random));
-            let words = split_byte_args(&command);
-            let [theirs, ours] = pairs[client].each_mut().map(|it| it.request(&words).unwrap());
-            assert_eq!(ours, theirs, "client {client}: {command}");
-            executed += u64::from(command == "EXEC" && matches!(ours, Response::Array(_)));
-        }
-        assert!(executed > 50, "{executed} transactions were executed");
-    }
-}
-
-#[test]
-fn scripts_on_all_nodes_lose_no_increment() {
-    let cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
-    let script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)";
-    in_threads(3, |index| {
-        let words = [b"EVAL", script.as_bytes(), b"1", b"hits"];
-        let run = || format_reply(client(&cluster[index]).request(&words).expect("a reply"));
-        let won = || Some(run()).filter(|it| !it.ends_with("(nothing was changed)"));
-        (0..30).for_each(|_| assert_eq!(poll("the others leave it a turn", won), NIL));
-    });
-    assert_eq!(cluster.query("GET hits"), "90");
-}
-
 #[test]
 fn transactions_work_in_resp2_and_resp3() {
     let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+
     for node in &cluster.nodes {
-        let mut conn = node.connect();
-        for (version, no_list, nil) in [(2, "*-1", "nil"), (3, "_", "_")] {
-            conn.check(&format!(
+        let mut connection = node.connect();
+
+        // The two versions encode an aborted transaction and a missing value differently.
+        for (version, aborted, nil) in [(2, "*-1", "nil"), (3, "_", "_")] {
+            connection.check(&format!(
                 "HELLO {version} -> …'modules', []…
+                 # A write aborts the transaction even if it stores the same value.
                  SET k abc; WATCH k; SET k abc; MULTI; GET k; EXEC -> \
-                     +OK; +OK; +OK; +OK; +QUEUED; {no_list}
+                     +OK; +OK; +OK; +OK; +QUEUED; {aborted}
                  MULTI; SET k v; MGET k nobody; EXEC; GET k -> \
                      +OK; +QUEUED; +QUEUED; [+OK, ['v', {nil}]]; 'v'"
             ));
         }
-        conn.check(
+
+        connection.check(
             "WATCH k; UNWATCH; SET k v; MULTI; EXEC -> +OK; +OK; +OK; +OK; []
+             # DBSIZE counts the keys after the whole transaction.
              MULTI; DBSIZE; SET z 1; PING; EXEC; DEL z -> \
                  +OK; +QUEUED; +QUEUED; +QUEUED; [:2, +OK, +PONG]; :1
-             # What cannot be inside is refused, and with it all the others.
+             # A command that cannot be queued aborts the whole transaction.
              MULTI; SET k w; SCAN 0 -> +OK; +QUEUED; -ERR Command not allowed inside a transaction
              EXEC; GET k -> -EXECABORT Transaction discarded because of previous errors.; 'v'",
         );
     }
 }
 
+/// Clients take any reply to `EXEC` for the end of the transaction.
 #[test]
 fn an_exec_with_an_argument_ends_the_transaction() {
-    let (_server, mut conn) = start_and_connect(&[]);
-    conn.check(
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    connection.check(
         "WATCH k; MULTI; SET k queued -> +OK; +OK; +QUEUED
          EXEC now                     -> -EXECABORT Transaction discarded because of: wrong…
          GET k; SET k v               -> nil; +OK
@@ -130,55 +80,161 @@ fn an_exec_with_an_argument_ends_the_transaction() {
 #[test]
 fn a_transaction_must_fit_in_one_log_entry() {
     let cluster = RaftCluster::start(1, &[FAST_ELECTIONS]);
-    let mut conn = cluster[0].connect();
-    let value = vec![b'x'; 40 << 20];
-    conn.assert_reply(
-        [resp(&[b"MULTI"]), resp(&[b"SET", b"a", &value])].concat(),
-        "+OK\r\n+QUEUED\r\n",
-    );
-    conn.send(resp(&[b"SET", b"b", &value]));
-    let refusal = conn.read_line();
+    let mut connection = cluster[0].connect();
+    // One such value fits in an entry, but two do not.
+    let value = vec![b'x'; 40 * MIB];
+    let multi = encode_request(&[b"MULTI"]);
+    let set_a = encode_request(&[b"SET", b"a", &value]);
+
+    // The queue grows too large.
+    connection.assert_reply([multi.as_slice(), &set_a].concat(), "+OK\r\n+QUEUED\r\n");
+    let refusal = connection.call(&[b"SET", b"b", &value]);
     assert!(refusal.ends_with("64 MiB, or a million keys (not stored)"), "{refusal}");
-    conn.check("EXEC -> -EXECABORT Transaction discarded because of previous errors.");
-    conn.check("EXISTS a -> :0");
-    // It may also grow too long while it is executed.
-    let all = [&[&b"MULTI"[..]][..], &[b"SET", b"a", &value], &[b"APPEND", b"a", b"x"], &[b"EXEC"]];
-    conn.assert_reply(all.map(resp).concat(), "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
-    assert_eq!(conn.read_line(), refusal);
-    conn.assert_reply(resp(&[b"EXISTS", b"a"]), ":0\r\n");
+    connection.check(
+        "EXEC     -> -EXECABORT Transaction discarded because of previous errors.
+         EXISTS a -> :0",
+    );
+
+    // The queue fits, but the entry does not, because `APPEND` writes the whole value again.
+    let append = encode_request(&[b"APPEND", b"a", b"x"]);
+    let exec = encode_request(&[b"EXEC"]);
+    connection.assert_reply([multi, set_a, append, exec].concat(), "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+    assert_eq!(connection.read_line(), refusal);
+    connection.check("EXISTS a -> :0");
+}
+
+/// A transaction belongs to its connection. If the library's client failed over and sent the rest
+/// to another node, those commands would run one by one, or without their `WATCH`.
+#[test]
+fn a_client_that_loses_its_connection_does_not_continue_outside_its_transaction() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+
+    for (first_command, later_commands) in
+        [("MULTI", ["SET k v", "DEL other", "EXEC"]), ("WATCH k", ["MULTI", "SET k v", "EXEC"])]
+    {
+        let mut client = cluster.client();
+        let reply = client.request(&split_byte_args(first_command)).expect("get a reply");
+        assert_eq!(format_reply(reply), "OK");
+
+        let index = cluster.addresses().iter().position(|address| *address == client.address());
+        let index = index.expect("the client is connected to a node of the cluster");
+        cluster[index].kill();
+
+        for command in later_commands {
+            let error = client.request(&split_byte_args(command)).unwrap_err();
+            assert_has(error.to_string(), "its transaction");
+        }
+
+        // After `EXEC`, the client fails over as usual, but there may be no leader yet.
+        let value = poll("another node replies", || client.get("k").ok());
+        assert_eq!(value, None);
+        cluster[index].restart();
+    }
+}
+
+#[test]
+#[ignore = "compares with a real Redis"]
+fn replies_match_redis() {
+    require!(have("redis-server", "redis-server"));
+    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS, "--fsync=never"]);
+    let alone = Node::memory().start();
+
+    check_two_clients_against_redis([&cluster[0], &cluster[1]]);
+    check_two_clients_against_redis([&alone, &alone]);
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn default_pipelines_of_client_libraries_work() {
-    let (cluster, alone) = (RaftCluster::start(2, &[FAST_ELECTIONS]), Server::start(&[]));
+    const PHP_PROBE: &str =
+        "require 'Predis/Autoloader.php'; exit(extension_loaded('redis') ? 0 : 1);";
+
+    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    let alone = Server::start(&[]);
     let ports = [cluster[0].port, cluster[1].port, alone.port];
-    let drive = |program: PathBuf, name: &str| {
-        for port in ports {
-            expect_ok(with_timeout(&program).arg(client_script(name)).arg(port.to_string()));
-        }
-    };
+
     if have_client("python/bin/python") {
-        drive(python(), "transactions.py");
+        run_at_each_port(&python(), "transactions.py", &ports);
     }
     if have_client("node_modules/ioredis") {
-        drive(node_js(), "transactions.mjs");
+        run_at_each_port(&node_js(), "transactions.mjs", &ports);
     }
-    let probe = "require 'Predis/Autoloader.php'; exit(extension_loaded('redis') ? 0 : 1);";
-    if have_library(&["php", "-r", probe], "php-redis php-predis") {
-        drive("php".into(), "transactions.php");
+    if have_library(&["php", "-r", PHP_PROBE], "php-redis php-predis") {
+        run_at_each_port(Path::new("php"), "transactions.php", &ports);
     }
     for port in ports {
-        let client = redis::Client::open(format!("redis://localhost:{port}"));
-        let mut connection = client.and_then(|client| client.get_connection()).expect("it serves");
-        let mut pipeline = redis::pipe();
-        pipeline.atomic().set("k", 1).ignore().get("k").del("k");
-        assert_eq!(pipeline.query(&mut connection), Ok((1, 1)));
-        let added = redis::transaction(&mut connection, &["n"], |connection, pipeline| {
-            let old: Option<u64> = redis::Commands::get(connection, "n")?;
-            pipeline.set("n", old.unwrap_or(0) + 1).ignore().get("n").query(connection)
-        });
-        let (number,): (u64,) = added.expect("nobody else writes");
-        assert!(number > 0);
+        check_transactions_of_redis_crate(port);
     }
+}
+
+/// Lets a client at each of these nodes send random [`COMMANDS`] in a random order. Each has a twin
+/// that sends the same to a new Redis, and must get the same replies.
+fn check_two_clients_against_redis(nodes: [&Node; 2]) {
+    const REQUESTS: usize = 8_000;
+    // Most random transactions are aborted. The comparison needs some that are not.
+    const EXECUTED_MIN: usize = 50;
+
+    let redis = Redis::start(&[]);
+    let redis_address = format!("localhost:{}", redis.port);
+    let mut redis_clients =
+        nodes.map(|_| Client::connect(&redis_address).expect("connect to Redis"));
+    let mut node_clients = nodes.map(|node| client(node));
+
+    let mut random = Random(1);
+    let mut executed = 0;
+    for _ in 0..REQUESTS {
+        let index = pick(&mut random, &[0, 1]);
+        let command = generate_command(&mut random);
+        let args = split_byte_args(&command);
+        let theirs = redis_clients[index].request(&args).unwrap();
+        let ours = node_clients[index].request(&args).unwrap();
+
+        assert_eq!(ours, theirs, "client {index}: {command}");
+        if command == "EXEC" && matches!(ours, Response::Array(_)) {
+            executed += 1;
+        }
+    }
+
+    assert!(executed > EXECUTED_MIN, "only {executed} transactions were executed");
+}
+
+/// Picks one of [`COMMANDS`], and fills in its placeholders.
+fn generate_command(random: &mut Random) -> String {
+    let kept = pick(random, &["a", "b"]);
+    let gone = pick(random, &["x", "y"]);
+    let key = pick(random, &[kept, gone]);
+    let value = pick(random, &["1", "text", "20"]);
+
+    let templates: Vec<&str> = COMMANDS.split("; ").collect();
+    let template = pick(random, &templates);
+    template
+        .replace("$kept", kept)
+        .replace("$gone", gone)
+        .replace("$key", key)
+        .replace("$value", value)
+}
+
+/// Runs a script of `tests/clients` against each port.
+fn run_at_each_port(interpreter: &Path, script: &str, ports: &[u16]) {
+    for port in ports {
+        expect_ok(with_timeout(interpreter).arg(client_script(script)).arg(port.to_string()));
+    }
+}
+
+/// Checks an atomic pipeline of the `redis` crate, and its retry loop around `WATCH`.
+fn check_transactions_of_redis_crate(port: u16) {
+    let client = redis::Client::open(format!("redis://localhost:{port}")).expect("parse the URL");
+    let mut connection = client.get_connection().expect("connect to the server");
+
+    let mut pipeline = redis::pipe();
+    pipeline.atomic().set("k", 1).ignore().get("k").del("k");
+    let replies = pipeline.query(&mut connection);
+    assert_eq!(replies, Ok((1, 1)));
+
+    let replies = redis::transaction(&mut connection, &["n"], |connection, pipeline| {
+        let old: Option<u64> = connection.get("n")?;
+        pipeline.set("n", old.unwrap_or(0) + 1).ignore().get("n").query(connection)
+    });
+    let (counter,): (u64,) = replies.expect("the transaction succeeds");
+    assert!(counter > 0);
 }
