@@ -91,6 +91,21 @@ fn a_loaded_script_is_known_by_its_hash_until_it_is_flushed() {
     ));
 }
 
+/// One client may load a script and keep only its hash, while another sends the same source with
+/// `EVAL`. The first client could not recover if that made the script evictable.
+#[test]
+fn evaluating_a_loaded_script_keeps_it_loaded() {
+    let (_server, mut connection) = start_and_connect(&[]);
+    connection.check(&format!(
+        "SCRIPT LOAD 'return ARGV[1]' -> '{ECHO_HASH}'
+         EVAL 'return ARGV[1]' 0 x    -> 'x'"
+    ));
+
+    overfill_script_cache(&mut connection);
+
+    connection.check(&format!("EVALSHA {ECHO_HASH} 0 x -> 'x'"));
+}
+
 #[test]
 fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
     let (_server, mut connection) = start_and_connect(&[]);
