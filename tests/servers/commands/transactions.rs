@@ -63,6 +63,20 @@ fn transactions_work_in_resp2_and_resp3() {
     }
 }
 
+/// A connection pool hands the connection to another user, whose transaction must not be aborted by
+/// a key that it has never watched.
+#[test]
+fn discard_drops_the_queue_and_unwatches_all_keys() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    connection.check(
+        "WATCH k; MULTI; SET k queued -> +OK; +OK; +QUEUED
+         DISCARD                      -> +OK
+         GET k; SET k v               -> nil; +OK
+         MULTI; GET k; EXEC           -> +OK; +QUEUED; ['v']",
+    );
+}
+
 /// Clients take any reply to `EXEC` for the end of the transaction.
 #[test]
 fn an_exec_with_an_argument_ends_the_transaction() {
