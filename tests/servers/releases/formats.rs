@@ -1,46 +1,19 @@
 //! The data directories in `tests/formats` were written by earlier releases. Each must open with
 //! all its data, and without any manual migration.
 
-use crate::common::*;
-use kvstore::node::ConnectionState;
-use network::Network;
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 
-type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
+use kvstore::Configuration;
+use kvstore::client::Response;
+use kvstore::node::ConnectionState;
 
-fn folder(format: &str) -> PathBuf {
-    repository().join("tests/formats").join(format)
-}
+use crate::common::network::Network;
+use crate::common::{Node, Server, binary, client, open_node, poll, repository};
 
-/// What a server answered before it ended.
-fn answered(format: &str, name: &str) -> Stored {
-    let text = fs::read(folder(format).join(name).with_extension("json")).expect("a file");
-    let pairs: BTreeMap<String, String> = serde_json::from_slice(&text).expect("pairs");
-    pairs.iter().map(|(key, value)| (from_base64(key), from_base64(value))).collect()
-}
-
-fn from_base64(text: &str) -> Vec<u8> {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = text.bytes().filter_map(|byte| DIGITS.iter().position(|digit| *digit == byte));
-    let mut bits: Vec<u8> = Vec::new();
-    digits.for_each(|digit| bits.extend((0..6).rev().map(|bit| (digit >> bit & 1) as u8)));
-    let bytes = bits.as_chunks::<8>().0.iter();
-    bytes.map(|bits| bits.iter().fold(0, |byte, bit| byte << 1 | bit)).collect()
-}
-
-/// Opens a directory as a server does, but calls no other node.
-fn opened(copy: &Node) -> Stored {
-    let node = open_node(&copy.directory(), Configuration::default());
-    node.serving.open();
-    let mut state = ConnectionState::default();
-    let keys = node.keys(b"*", &mut state).expect("a listing");
-    let value = |key: &[u8]| {
-        let found = node.get(key, &mut state, |found| found.map(|it| it.value.to_vec()));
-        found.expect("a read").expect("a value")
-    };
-    let values: Vec<Vec<u8>> = keys.iter().map(|key| &**key).map(value).collect();
-    keys.into_iter().map(Vec::from).zip(values).collect()
-}
+/// Keys and their values.
+type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[test]
 fn directories_of_earlier_releases_open_with_all_data() {
@@ -52,16 +25,25 @@ fn directories_of_earlier_releases_open_with_all_data() {
         "format-2-84c0885",
         "format-2-c34e776",
     ];
+    // Each directory, and the file that lists what it must contain.
+    const DIRECTORIES: [(&str, &str); 4] = [
+        ("one-node", "one-node.json"),
+        ("compacted", "compacted.json"),
+        ("member-1", "members.json"),
+        ("member-2", "members.json"),
+    ];
+
     for format in FORMATS {
-        for directory in ["one-node", "compacted", "member-1", "member-2"] {
-            let answers = if directory.starts_with("member") { "members" } else { directory };
-            // A copy, since a start changes a directory.
-            let copy = Node::copy_of(&folder(format).join(directory));
-            let expected = answered(format, answers);
-            assert!(expected.len() > 100, "{format} {directory}");
-            // The second start also reads what the first one wrote.
+        for (directory, listing) in DIRECTORIES {
+            let expected = read_expected_contents(format, listing);
+            assert!(expected.len() > 100, "{format}/{listing} has too few keys to prove much");
+
+            // Opening a directory changes it, so use a copy. The second start also reads what the
+            // first one wrote.
+            let copy = Node::copy_of(&format_folder(format).join(directory));
             for start in 1..=2 {
-                assert!(opened(&copy) == expected, "{format} {directory}, start {start}");
+                let contents = open_and_read_contents(&copy.directory());
+                assert!(contents == expected, "{format}/{directory} differs at start {start}");
             }
         }
     }
@@ -71,6 +53,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
 /// reach its nodes.
 #[test]
 fn raft_clusters_of_earlier_releases_open_with_all_data() {
+    // Each format, and the first of the three consecutive ports that its directories name.
     const CLUSTERS: [(&str, u16); 5] = [
         ("format-2", 7310),
         ("format-2-040385f", 7510),
@@ -78,22 +61,87 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         ("format-2-84c0885", 7710),
         ("format-2-c34e776", 7810),
     ];
+
     for (format, first_port) in CLUSTERS {
         let Some(network) = Network::create(1) else { return };
         let nodes = [0, 1, 2].map(|index| {
-            let node = Node::copy_of(&folder(format).join(format!("raft-{}", index + 1)));
-            let node = node.on_port(first_port + index).with_program(network.run_on(0, binary()));
-            let advertise = format!("--advertise={}", node.address());
-            let node = node.with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise]);
-            (network.serve(0, node.command_with(&[])), node)
+            let source = format_folder(format).join(format!("raft-{}", index + 1));
+            configure_raft_node(&network, &source, first_port + index)
         });
-        let expected = answered(format, "raft");
-        let all = Vec::from_iter([&b"MGET"[..]].into_iter().chain(expected.keys().map(|it| &**it)));
-        let values = Response::Array(expected.values().cloned().map(Response::Bulk).collect());
-        for (node, _) in &nodes {
-            let found =
-                || client(node).request(&all).ok().filter(|it| matches!(it, Response::Array(_)));
-            assert!(poll("a majority serves", found) == values, "{format} at {}", node.port);
+        let servers = nodes.each_ref().map(|node| network.serve(0, node.command_with(&[])));
+
+        let expected = read_expected_contents(format, "raft.json");
+        let expected_values: Vec<Response> =
+            expected.values().cloned().map(Response::Bulk).collect();
+        for server in &servers {
+            let values = poll("the cluster serves reads", || try_read_values(server, &expected));
+            assert!(values == expected_values, "{format} differs at port {}", server.port);
         }
+    }
+}
+
+/// Returns the path of a folder in `tests/formats`.
+fn format_folder(format: &str) -> PathBuf {
+    repository().join("tests/formats").join(format)
+}
+
+/// Reads a JSON file with the keys and values that the old server returned before it was killed.
+fn read_expected_contents(format: &str, file_name: &str) -> Contents {
+    let json = fs::read(format_folder(format).join(file_name)).expect("read the file");
+    let pairs: BTreeMap<String, String> = serde_json::from_slice(&json).expect("parse the file");
+    pairs.iter().map(|(key, value)| (decode_base64(key), decode_base64(value))).collect()
+}
+
+/// Decodes Base64, in which each character stands for six bits.
+fn decode_base64(text: &str) -> Vec<u8> {
+    const DIGITS: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+    let mut bytes = Vec::new();
+    let mut bits = 0;
+    let mut bit_count = 0;
+    for character in text.trim_end_matches('=').chars() {
+        bits = (bits << 6) | DIGITS.find(character).expect("the text is Base64");
+        bit_count += 6;
+
+        if bit_count >= 8 {
+            bit_count -= 8;
+            // The cast drops the bits of earlier bytes.
+            bytes.push((bits >> bit_count) as u8);
+        }
+    }
+    bytes
+}
+
+/// Opens a data directory as a server does, but dials no peer. Returns all keys and their values.
+fn open_and_read_contents(directory: &Path) -> Contents {
+    let node = open_node(directory, Configuration::default());
+    node.serving.open();
+    let mut state = ConnectionState::default();
+
+    let mut contents = Contents::new();
+    for key in node.keys(b"*", &mut state).expect("list the keys") {
+        let value = node.get(&key, &mut state, |found| found.map(|entry| entry.value.to_vec()));
+        let value = value.expect("read the key").expect("a listed key has a value");
+        contents.insert(key.into(), value);
+    }
+    contents
+}
+
+/// Configures a Raft node on the only machine of `network`, with a copy of the directory `source`.
+fn configure_raft_node(network: &Network, source: &Path, port: u16) -> Node {
+    let node = Node::copy_of(source).on_port(port).with_program(network.run_on(0, binary()));
+    let advertise = format!("--advertise={}", node.address());
+    node.with(&["--raft", "--bind=0.0.0.0", "--insecure", &advertise])
+}
+
+/// Reads the keys of `contents` with one `MGET`. Returns `None` if that fails, as it does until the
+/// cluster has a leader.
+fn try_read_values(server: &Server, contents: &Contents) -> Option<Vec<Response>> {
+    let mut request: Vec<&[u8]> = vec![b"MGET"];
+    request.extend(contents.keys().map(Vec::as_slice));
+
+    match client(server).request(&request) {
+        Ok(Response::Array(values)) => Some(values),
+        _ => None,
     }
 }

@@ -5,6 +5,7 @@
 // This file stands for programs that were written against earlier releases.
 #![allow(deprecated)]
 
+use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
@@ -103,32 +104,56 @@ fn configuration(folder: PathBuf) -> Configuration {
 
 #[test]
 fn every_promised_option_and_command_still_exists() {
-    let help = |mode| common::run(Command::new(common::binary()).args([mode, "--help"]), "").stdout;
-    let helps = ["server", "client", "bench", "export"].map(|mode| (mode, help(mode)));
-    let mut seen = (0, 0);
+    let mut help_by_mode = BTreeMap::new();
+    for mode in ["server", "client", "bench", "export"] {
+        let output = common::run(Command::new(common::binary()).args([mode, "--help"]), "");
+        help_by_mode.insert(mode, output.stdout);
+    }
+
+    let mut option_count = 0;
+    let mut command_count = 0;
     for line in include_str!("promised.txt").lines().filter(|line| !line.starts_with('#')) {
-        match *line.split(' ').collect::<Vec<_>>() {
+        let fields: Vec<&str> = line.split(' ').collect();
+        match fields[..] {
             ["option", mode, name, variable, default] => {
-                let (_, help) = helps.iter().find(|(other, _)| *other == mode).expect("a mode");
-                let is_it = |about: &&str| about.split_whitespace().next() == Some(&name[2..]);
-                let about = help.split("\n      --").find(is_it);
-                let about = about.unwrap_or_else(|| panic!("{mode} has no {name}"));
-                let has = |what: &str, text: &str| text == "-" || about.contains(what);
-                assert!(has(&format!("[env: {variable}="), variable), "{line}: {about}");
-                assert!(has(&format!("[default: {default}]"), default), "{line}: {about}");
-                seen.0 += 1;
+                check_option(&help_by_mode[mode], name, variable, default);
+                option_count += 1;
             }
-            ["command", name, arity, lines] => {
-                let row = TABLE.iter().find(|row| row.name == name);
-                let row = row.unwrap_or_else(|| panic!("{name} is gone"));
-                let arity: i64 = arity.parse().expect("a number");
-                assert!(row.takes(arity.unsigned_abs() as usize), "{line}: {row:?}");
-                assert!(arity > 0 || row.arity < 0, "{line} takes more words: {row:?}");
-                assert!(lines == "-" || row.on_lines, "{line}: {row:?}");
-                seen.1 += 1;
+            ["command", name, arity, line_protocol] => {
+                check_command(name, arity.parse().expect("a number"), line_protocol);
+                command_count += 1;
             }
             _ => panic!("not a promise: {line}"),
         }
     }
-    assert!(seen.0 > 30 && seen.1 > 60, "{seen:?}");
+
+    // The test would also pass with an empty list.
+    assert!(option_count > 30, "only {option_count} options are promised");
+    assert!(command_count > 60, "only {command_count} commands are promised");
+}
+
+/// Checks that `help` lists the option `name`, with this environment variable and this default.
+/// `-` means that none was promised.
+fn check_option(help: &str, name: &str, variable: &str, default: &str) {
+    let bare_name = name.strip_prefix("--");
+    let entry = help.split("\n      --").find(|entry| entry.split_whitespace().next() == bare_name);
+    let entry = entry.unwrap_or_else(|| panic!("{name} is missing in:\n{help}"));
+
+    if variable != "-" {
+        common::assert_has(entry, &format!("[env: {variable}="));
+    }
+    if default != "-" {
+        common::assert_has(entry, &format!("[default: {default}]"));
+    }
+}
+
+/// Checks that the command `name` accepts `arity` arguments, counting its name. A negative arity is
+/// a minimum. Unless `line_protocol` is `-`, the line protocol must have the command too.
+fn check_command(name: &str, arity: i64, line_protocol: &str) {
+    let row = TABLE.iter().find(|row| row.name == name);
+    let row = row.unwrap_or_else(|| panic!("{name} is gone"));
+
+    assert!(row.takes(arity.unsigned_abs() as usize), "the arity was {arity}: {row:?}");
+    assert!(arity > 0 || row.arity < 0, "{name} used to accept more arguments: {row:?}");
+    assert!(line_protocol == "-" || row.on_lines, "{name} has left the line protocol: {row:?}");
 }

@@ -1,153 +1,75 @@
-//! The previous release and this version in one cluster, as during a rolling upgrade.
+//! The previous release and this version work together in one cluster, and open each other's data
+//! directories. So a rolling upgrade, or a rollback, loses no write and resurrects no deleted key.
 
-use crate::common::*;
-use released::previous_release;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
-/// How many keys each node writes.
-const KEYS: usize = 1_000;
+use kvstore::client::Client;
 
-fn of_versions<const N: usize>(programs: [&Path; N]) -> [Node; N] {
-    start_linked(programs.map(|program| Node::memory().with_program(Command::new(program))))
-}
-
-/// Nodes with directories, each with all as its seeds.
-fn on_disk(programs: [&Path; 3]) -> [Node; 3] {
-    let options = ["--fsync=everysec", "--tombstone-grace=1"];
-    let nodes =
-        programs.map(|program| Node::disk().with(&options).with_program(Command::new(program)));
-    let ports = nodes.each_ref().map(|node| node.port);
-    let nodes = nodes.map(|node| ports.into_iter().fold(node, Node::peer).start());
-    wait_until_linked(&nodes);
-    nodes
-}
-
-/// Stops a node, and starts this version in its place.
-fn replace(nodes: &mut [Node], index: usize, program: &Path) {
-    nodes[index].stop();
-    nodes[index].program = Command::new(program);
-    nodes[index].restart();
-    wait_until_linked(&*nodes);
-}
-
-#[track_caller]
-fn wait_until_tombstones_are_dropped(nodes: &[Node]) {
-    let started_at = Instant::now();
-    nodes.iter().for_each(|node| wait_for_field(node, "tombstones", "0"));
-    assert_within(30, started_at);
-}
-
-/// Waits until each node holds these keys, each with itself as its value, and no others.
-#[track_caller]
-fn wait_for_keys(nodes: &[Node], keys: &[String]) {
-    for node in nodes {
-        wait_for_reply(node, "DBSIZE", keys.len());
-        wait_for_reply(node, &format!("MGET {}", keys.join(" ")), keys.join("\n") + "\n");
-    }
-}
-
-/// Every node writes keys, and deletes every second one of those that another node wrote. Returns
-/// the keys that are left.
-fn write_and_delete(nodes: &[Node]) -> Vec<String> {
-    let keys_of = |writer: usize| (0..KEYS).map(move |number| format!("{writer}:{number}"));
-    for (writer, node) in nodes.iter().enumerate() {
-        put_all(node, keys_of(writer).map(|key| format!("{key} {key}")));
-    }
-    let all = Vec::from_iter((0..nodes.len()).flat_map(keys_of));
-    wait_for_keys(nodes, &all);
-    for writer in 0..nodes.len() {
-        let mut client = client(&nodes[(writer + 1) % nodes.len()]);
-        keys_of(writer).skip(1).step_by(2).for_each(|key| client.delete(key).expect("deleted"));
-    }
-    let left = Vec::from_iter(all.into_iter().step_by(2));
-    wait_for_keys(nodes, &left);
-    left
-}
+use crate::common::released::previous_release;
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, assert_ok, assert_within, binary, client, poll, put_all,
+    query, replication_number, start_linked, under_load, wait_for_field, wait_for_reply,
+    wait_for_value, wait_until, wait_until_linked,
+};
 
 #[test]
 #[ignore = "builds the released version"]
 fn writes_and_deletes_reach_nodes_of_both_versions() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
-    let check = |nodes: &[Node]| {
-        write_and_delete(nodes);
-        for node in nodes {
-            assert_eq!(
-                [
-                    replication_number(node, "links_broken"),
-                    replication_number(node, "peers_refused")
-                ],
-                [0, 0]
-            );
-            assert!(!node.log().contains("WARN"));
-        }
-    };
-    check(&of_versions([old, new]));
-    check(&of_versions([new, old]));
-    check(&of_versions([old, old, new]));
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+
+    // The first node is the seed, so each version gets to dial the other.
+    check_replication(&start_memory_nodes([old, new]));
+    check_replication(&start_memory_nodes([new, old]));
+    check_replication(&start_memory_nodes([old, old, new]));
 }
 
+/// When only the expiry of a long value changes, a node may send the change without the value.
 #[test]
 #[ignore = "builds the released version"]
 fn expiry_updates_of_long_values_reach_nodes_of_both_versions() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
-    let (nodes, value) = (of_versions([old, new, new]), "v".repeat(50_000));
-    assert_ok(&nodes[0], &format!("SET session {value} EX 1000"));
-    nodes.iter().for_each(|node| wait_for_value(node, "session", Some(&value)));
-    for (updated, seconds) in nodes.iter().chain(&nodes).zip((2_000..).step_by(1_000)) {
-        assert_eq!(query(updated, &format!("EXPIRE session {seconds}")), "1");
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+    let nodes = start_memory_nodes([old, new, new]);
+
+    let value = "v".repeat(50_000);
+    let mut ttl_secs = 1_000;
+    assert_ok(&nodes[0], &format!("SET session {value} EX {ttl_secs}"));
+    for node in &nodes {
+        wait_for_value(node, "session", Some(&value));
+    }
+
+    // Each node extends the expiry twice.
+    for writer in nodes.iter().chain(&nodes) {
+        ttl_secs += 1_000;
+        assert_eq!(query(writer, &format!("EXPIRE session {ttl_secs}")), "1");
+
         for node in &nodes {
-            wait_for_reply(node, "EXPIRETIME session", query(updated, "EXPIRETIME session"));
-            assert!(query(node, "GET session") == value);
+            wait_for_reply(node, "EXPIRETIME session", query(writer, "EXPIRETIME session"));
+            assert!(query(node, "GET session") == value, "the value has changed");
         }
     }
-    nodes.iter().for_each(|node| assert_eq!(replication_number(node, "links_broken"), 0));
-}
 
-/// Replaces nodes in this order while a client writes at each. A client puts 40 keys at a time,
-/// deletes every second one, and repeats each request until its node acknowledges it. In the end
-/// all nodes hold exactly what is left.
-fn upgrade_under_load(nodes: &mut [Node], steps: [(usize, &Path); 7]) {
-    let addresses = Vec::from_iter(nodes.iter().map(Node::client_address));
-    let batches = [(); 3].map(|()| AtomicUsize::new(0));
-    let write = |writer: usize, goes_on: &dyn Fn() -> bool| {
-        let mut client = Client::connect(&addresses[writer]).expect("it serves");
-        let mut left = Vec::new();
-        for batch in (0..).take_while(|_| goes_on()) {
-            let keys = Vec::from_iter((0..40).map(|number| format!("{writer}:{batch}:{number}")));
-            for key in &keys {
-                poll("a put is acknowledged", || client.put(key, key).ok());
-                // Not at full speed: this is about versions, not about how fast a node catches up.
-                thread::sleep(Duration::from_millis(1));
-            }
-            for pair in keys.chunks(2) {
-                poll("a delete is acknowledged", || client.delete(&pair[1]).ok());
-                left.push(pair[0].clone());
-            }
-            batches[writer].fetch_add(1, Ordering::Relaxed);
-        }
-        left
-    };
-    let wait_for_writes = || {
-        for (count, before) in batches.each_ref().map(|it| (it, it.load(Ordering::Relaxed))) {
-            wait_until("a whole batch is written", || count.load(Ordering::Relaxed) > before + 1);
-        }
-    };
-    let left = under_load(3, write, || {
-        wait_for_writes();
-        for (index, program) in steps {
-            replace(nodes, index, program);
-            wait_for_writes();
-        }
-    });
-    wait_for_keys(nodes, &left.concat());
+    for node in &nodes {
+        assert_eq!(replication_number(node, "links_broken"), 0);
+    }
 }
 
 #[test]
 #[ignore = "builds the released version"]
 fn a_rolling_upgrade_and_rollback_work_under_load() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
-    let mut nodes = on_disk([old; 3]);
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+    let mut nodes = start_disk_nodes([old; 3]);
+
+    // Upgrade two nodes, roll them back, and then upgrade all three.
     let steps = [(0, new), (1, new), (1, old), (0, old), (2, new), (0, new), (1, new)];
-    upgrade_under_load(&mut nodes, steps);
+    check_replacements_under_load(&mut nodes, &steps);
+
     wait_until_tombstones_are_dropped(&nodes);
 }
 
@@ -155,11 +77,15 @@ fn a_rolling_upgrade_and_rollback_work_under_load() {
 #[test]
 #[ignore = "builds the released version"]
 fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
-    let node = |_| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(old));
-    let mut cluster = RaftCluster::from_nodes((0..3).map(node));
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+    let nodes = [old; 3]
+        .map(|program| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(program)));
+    let mut cluster = RaftCluster::from_nodes(nodes);
+
     let steps = [(0, new), (1, new), (1, old), (2, new), (0, old), (1, new), (0, new)];
-    upgrade_under_load(&mut cluster.nodes, steps);
+    check_replacements_under_load(&mut cluster.nodes, &steps);
+
     cluster.wait_for_voters(3);
     cluster.wait_until_converged();
 }
@@ -168,7 +94,8 @@ fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
 #[test]
 #[ignore = "builds the released version"]
 fn a_new_follower_renames_through_an_old_leader() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
+    let Some(old) = previous_release() else { return };
+    let new = binary();
 
     // The first node creates the cluster. The default election timeout lets it stay the leader.
     let nodes = [old, new].map(|program| Node::raft().with_program(Command::new(program)));
@@ -181,26 +108,34 @@ fn a_new_follower_renames_through_an_old_leader() {
     assert_eq!(leader.info("role"), "master");
 }
 
-/// A node is offline while the others delete keys, and then returns. After that, the old nodes are
-/// replaced.
 #[test]
 #[ignore = "builds the released version"]
 fn a_node_that_was_offline_does_not_resurrect_deleted_keys() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+
     for programs in [[old, new, old], [new, old, new]] {
-        let mut nodes = on_disk(programs);
-        let left = write_and_delete(&nodes);
+        let mut nodes = start_disk_nodes(programs);
+        let keys = write_and_delete_keys(&nodes);
+
+        // Half of the keys are deleted while the third node is offline.
         nodes[2].stop();
-        let (deleted, left) = left.split_at(left.len() / 2);
+        let (deleted, remaining) = keys.split_at(keys.len() / 2);
         let mut client = client(&nodes[0]);
-        deleted.iter().for_each(|key| client.delete(key).expect("deleted"));
-        wait_for_keys(&nodes[..2], left);
+        for key in deleted {
+            client.delete(key).expect("delete the key");
+        }
+        wait_for_keys(&nodes[..2], remaining);
+
+        // The node returns with its old copies of those keys.
         nodes[2].restart();
         wait_until_linked(&nodes);
-        wait_for_keys(&nodes, left);
-        (0..3).for_each(|index| replace(&mut nodes, index, new));
+        wait_for_keys(&nodes, remaining);
+
+        // The keys stay deleted after an upgrade, even when their tombstones are gone.
+        replace_all_nodes(&mut nodes, new);
         wait_until_tombstones_are_dropped(&nodes);
-        wait_for_keys(&nodes, left);
+        wait_for_keys(&nodes, remaining);
     }
 }
 
@@ -208,28 +143,194 @@ fn a_node_that_was_offline_does_not_resurrect_deleted_keys() {
 #[test]
 #[ignore = "builds the released version"]
 fn an_upgrade_can_be_repeated_after_a_rollback() {
-    let (Some(old), new) = (previous_release(), binary()) else { return };
-    let mut nodes = on_disk([new; 3]);
-    for program in [old, new] {
-        write_and_delete(&nodes);
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+    let mut nodes = start_disk_nodes([new; 3]);
+
+    for next_program in [old, new] {
+        write_and_delete_keys(&nodes);
         wait_until_tombstones_are_dropped(&nodes);
-        (0..3).for_each(|index| replace(&mut nodes, index, program));
+        replace_all_nodes(&mut nodes, next_program);
     }
-    nodes.iter().for_each(|node| assert_ok(node, "PUT k v"));
+
+    for node in &nodes {
+        assert_ok(node, "PUT k v");
+    }
 }
 
-/// The old nodes collect tombstones before the new node joins.
+/// The new node's data directory is older than the tombstones that the old nodes have collected by
+/// the time it joins.
 #[test]
 #[ignore = "builds the released version"]
 fn a_new_node_that_joins_old_ones_late_is_not_mistaken_for_a_stale_copy() {
     let Some(old) = previous_release() else { return };
-    let (alone, mut nodes) = (Node::disk().start(), Vec::from(of_versions([old, old])));
-    let left = write_and_delete(&nodes);
+    let latecomer = Node::disk().start();
+    let mut nodes = Vec::from(start_memory_nodes([old, old]));
+    let keys = write_and_delete_keys(&nodes);
     for node in &nodes {
-        wait_until("it drops tombstones", || replication_number(node, "tombstones_dropped") > 0);
+        wait_until("the node drops tombstones", || {
+            replication_number(node, "tombstones_dropped") > 0
+        });
     }
-    nodes.push(alone.peer(nodes[0].port).start());
+
+    // This restarts the new node with a seed.
+    nodes.push(latecomer.peer(nodes[0].port).start());
+
     wait_until_linked(&nodes);
-    wait_for_keys(&nodes, &left);
+    wait_for_keys(&nodes, &keys);
     assert_ok(&nodes[2], "PUT k v");
+}
+
+/// Starts a cluster with one in-memory node for each program. The first node is the seed.
+fn start_memory_nodes<const N: usize>(programs: [&Path; N]) -> [Node; N] {
+    start_linked(programs.map(|program| Node::memory().with_program(Command::new(program))))
+}
+
+/// Starts a cluster with one durable node for each program. Every node is a seed of every node, and
+/// tombstones have a grace period of only a second.
+fn start_disk_nodes(programs: [&Path; 3]) -> [Node; 3] {
+    let options = ["--fsync=everysec", "--tombstone-grace=1"];
+    let nodes =
+        programs.map(|program| Node::disk().with(&options).with_program(Command::new(program)));
+    let ports = nodes.each_ref().map(|node| node.port);
+
+    let nodes = nodes.map(|mut node| {
+        for port in ports {
+            node = node.peer(port);
+        }
+        node.start()
+    });
+    wait_until_linked(&nodes);
+    nodes
+}
+
+/// Stops a node, starts `program` on its data directory, and waits until all links are live.
+fn replace_node(nodes: &mut [Node], index: usize, program: &Path) {
+    nodes[index].stop();
+    nodes[index].program = Command::new(program);
+    nodes[index].restart();
+    wait_until_linked(&*nodes);
+}
+
+/// Replaces the nodes with `program`, one at a time.
+fn replace_all_nodes(nodes: &mut [Node], program: &Path) {
+    for index in 0..nodes.len() {
+        replace_node(nodes, index, program);
+    }
+}
+
+/// Checks that writes and deletes reach all nodes, without a broken link or a warning.
+fn check_replication(nodes: &[Node]) {
+    write_and_delete_keys(nodes);
+
+    for node in nodes {
+        assert_eq!(replication_number(node, "links_broken"), 0);
+        assert_eq!(replication_number(node, "peers_refused"), 0);
+        assert!(!node.log().contains("WARN"), "{}", node.log());
+    }
+}
+
+/// Lets each node write keys, and the next node delete every second one of them. Waits until all
+/// nodes agree, and returns the remaining keys.
+fn write_and_delete_keys(nodes: &[Node]) -> Vec<String> {
+    const KEYS_PER_NODE: usize = 1_000;
+
+    let mut keys_by_writer = Vec::new();
+    for (writer, node) in nodes.iter().enumerate() {
+        let keys: Vec<String> =
+            (0..KEYS_PER_NODE).map(|number| format!("{writer}:{number}")).collect();
+        put_all(node, keys.iter().map(|key| format!("{key} {key}")));
+        keys_by_writer.push(keys);
+    }
+    wait_for_keys(nodes, &keys_by_writer.concat());
+
+    let mut remaining = Vec::new();
+    for (writer, keys) in keys_by_writer.iter().enumerate() {
+        let mut deleter = client(&nodes[(writer + 1) % nodes.len()]);
+        for pair in keys.chunks(2) {
+            remaining.push(pair[0].clone());
+            deleter.delete(&pair[1]).expect("delete the key");
+        }
+    }
+    wait_for_keys(nodes, &remaining);
+    remaining
+}
+
+/// Replaces nodes while a client writes to each of the three. A step is the index of a node and its
+/// next program. In the end, every node must hold exactly the keys that the clients have left.
+fn check_replacements_under_load(nodes: &mut [Node], steps: &[(usize, &Path)]) {
+    let addresses: Vec<String> = nodes.iter().map(Node::client_address).collect();
+    let batch_counts: [AtomicUsize; 3] = Default::default();
+
+    let keys_by_writer = under_load(
+        batch_counts.len(),
+        |writer, should_continue| {
+            let mut client = Client::connect(&addresses[writer]).expect("connect to the node");
+            let mut remaining = Vec::new();
+            while should_continue() {
+                let batch = batch_counts[writer].load(Ordering::Relaxed);
+                remaining.extend(write_batch(&mut client, &format!("{writer}:{batch}")));
+                batch_counts[writer].fetch_add(1, Ordering::Relaxed);
+            }
+            remaining
+        },
+        || {
+            wait_for_whole_batches(&batch_counts);
+            for &(index, program) in steps {
+                replace_node(nodes, index, program);
+                wait_for_whole_batches(&batch_counts);
+            }
+        },
+    );
+
+    wait_for_keys(nodes, &keys_by_writer.concat());
+}
+
+/// Puts keys that begin with `prefix`, deletes every second one, and returns the others. Each
+/// request is repeated until it is acknowledged, because the node may be restarting.
+fn write_batch(client: &mut Client, prefix: &str) -> Vec<String> {
+    const KEYS_PER_BATCH: usize = 40;
+    // The test is about versions, and not about how fast a restarted node catches up.
+    const PAUSE_AFTER_PUT: Duration = Duration::from_millis(1);
+
+    let keys: Vec<String> =
+        (0..KEYS_PER_BATCH).map(|number| format!("{prefix}:{number}")).collect();
+    for key in &keys {
+        poll("a put is acknowledged", || client.put(key, key).ok());
+        thread::sleep(PAUSE_AFTER_PUT);
+    }
+
+    let mut remaining = Vec::new();
+    for pair in keys.chunks(2) {
+        remaining.push(pair[0].clone());
+        poll("a delete is acknowledged", || client.delete(&pair[1]).ok());
+    }
+    remaining
+}
+
+/// Waits until each client has finished its current batch, and then a whole new one.
+fn wait_for_whole_batches(batch_counts: &[AtomicUsize; 3]) {
+    let counts_before = batch_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    for (count, before) in batch_counts.iter().zip(counts_before) {
+        wait_until("a whole batch is written", || count.load(Ordering::Relaxed) > before + 1);
+    }
+}
+
+/// Waits until each node holds these keys, each with itself as its value, and no others.
+#[track_caller]
+fn wait_for_keys(nodes: &[Node], keys: &[String]) {
+    for node in nodes {
+        wait_for_reply(node, "DBSIZE", keys.len());
+        wait_for_reply(node, &format!("MGET {}", keys.join(" ")), keys.join("\n") + "\n");
+    }
+}
+
+/// Waits until no node has a tombstone, and asserts that this took less than half a minute.
+#[track_caller]
+fn wait_until_tombstones_are_dropped(nodes: &[Node]) {
+    let started_at = Instant::now();
+    for node in nodes {
+        wait_for_field(node, "tombstones", "0");
+    }
+    assert_within(30, started_at);
 }

@@ -1,4 +1,8 @@
-//! What earlier releases promised: their interface, their data, and rolling upgrades.
+//! What earlier releases promised keeps working.
+//!
+//! - Their options, commands and library interface still exist: `interface.rs`, `promised.txt`.
+//! - Their data directories open with all their data: `formats.rs`.
+//! - A cluster can be upgraded and rolled back one node at a time: `mixed_versions.rs`.
 
 mod formats;
 mod interface;
