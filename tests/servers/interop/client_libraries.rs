@@ -1,62 +1,70 @@
-//! Client libraries for many languages, each against its own server, with and without a password.
-//! Their test programs are in `tests/clients`. `.ci/run` installs the libraries, and a test whose
-//! library is missing reports a skip.
+//! Client libraries for many languages work with and without a password, and tell their caller when
+//! a write has failed. Their test programs are in `tests/clients`. `.ci/run` installs the
+//! libraries, and a test whose library is missing reports a skip.
 
-use crate::common::*;
+use std::ffi::OsStr;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Drives a library with a script of `tests/clients`.
-fn drive_script(program: impl AsRef<std::ffi::OsStr>, name: &str) {
-    run_client_program(&[program.as_ref(), client_script(name).as_ref()]);
-}
+use crate::common::{
+    PHPREDIS_PROBE, Server, client_script, clients_folder, external_tests, have, have_client,
+    have_library, have_module, listen, node_js, python, require, run, run_client_program,
+    run_client_program_with, run_with_libraries, skip, start_in_memory, with_timeout,
+};
 
-const RUBY: [&str; 4] = ["ruby", "-rredis", "-e", "1"];
-const PREDIS: [&str; 3] = ["php", "-r", "require 'Predis/Autoloader.php';"];
+// Commands that succeed only if their library is installed.
+const RUBY_PROBE: [&str; 4] = ["ruby", "-rredis", "-e", "1"];
+const PREDIS_PROBE: [&str; 3] = ["php", "-r", "require 'Predis/Autoloader.php';"];
+const PERL_PROBE: [&str; 4] = ["perl", "-MRedis", "-e", "1"];
+const HIREDIS_PROBE: [&str; 3] =
+    ["sh", "-c", "echo '#include <hiredis/hiredis.h>' | cc -x c -c -o /dev/null -"];
 
 external_tests! {
-    redis_py if have_module("redis") => drive_script(python(), "redis_py.py");
-    valkey_glide if have_module("glide_sync") => drive_script(python(), "valkey_glide.py");
-    node_redis if have_client("node_modules/redis") => drive_script(node_js(), "node_redis.mjs");
-    ioredis if have_client("node_modules/ioredis") => drive_script(node_js(), "ioredis.mjs");
-    phpredis if have_library(&PHPREDIS_PROBE, "php-redis") => drive_script("php", "phpredis.php");
-    predis if have_library(&PREDIS, "php-predis") => drive_script("php", "predis.php");
-    perl if have_library(&["perl", "-MRedis", "-e", "1"], "libredis-perl") =>
-        drive_script("perl", "redis_pm.pl");
-    ruby if have_library(&RUBY, "ruby-redis") => drive_script("ruby", "redis_rb.rb");
-    // A line of the original project's kind for each command, each on a connection of its own.
+    redis_py if have_module("redis") => check_script(python(), "redis_py.py");
+    valkey_glide if have_module("glide_sync") => check_script(python(), "valkey_glide.py");
+    node_redis if have_client("node_modules/redis") => check_script(node_js(), "node_redis.mjs");
+    ioredis if have_client("node_modules/ioredis") => check_script(node_js(), "ioredis.mjs");
+    phpredis if have_library(&PHPREDIS_PROBE, "php-redis") => check_script("php", "phpredis.php");
+    predis if have_library(&PREDIS_PROBE, "php-predis") => check_script("php", "predis.php");
+    perl if have_library(&PERL_PROBE, "libredis-perl") => check_script("perl", "redis_pm.pl");
+    ruby if have_library(&RUBY_PROBE, "ruby-redis") => check_script("ruby", "redis_rb.rb");
+    // Like the original project's client, this one opens a connection for each line that it sends.
     the_original_client if have("javac", "default-jdk-headless") =>
-        drive_script("java", "OriginalClient.java");
+        check_script("java", "OriginalClient.java");
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn hiredis() {
-    let header = ["sh", "-c", "echo '#include <hiredis/hiredis.h>' | cc -x c -c -o /dev/null -"];
-    require!(have("cc", "gcc") && have_library(&header, "libhiredis-dev"));
-    let folder = tempfile::tempdir().expect("a folder");
+    require!(have("cc", "gcc") && have_library(&HIREDIS_PROBE, "libhiredis-dev"));
+
+    let folder = tempfile::tempdir().expect("create a temporary directory");
     let program = folder.path().join("hiredis");
-    let mut cc = Command::new("cc");
-    run(cc.arg("-o").arg(&program).arg(client_script("hiredis.c")).arg("-lhiredis"), "").success();
+    let mut compiler = Command::new("cc");
+    compiler.arg("-o").arg(&program).arg(client_script("hiredis.c")).arg("-lhiredis");
+    run(&mut compiler, "").success();
+
     run_client_program(&[program.as_ref()]);
 }
 
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn redigo() {
-    // As Debian builds programs: its sources, no modules, no network.
-    let go = |arguments: &[&str]| {
-        let mut command = Command::new("go");
-        command.args(arguments).env("GO111MODULE", "off").env("GOFLAGS", "");
-        command.env("GOPATH", "/usr/share/gocode");
-        command.env("GOCACHE", PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-cache"));
-        command
-    };
     require!(have("go", "golang-go"));
-    if run(&mut go(&["list", "github.com/gomodule/redigo/redis"]), "").code != Some(0) {
-        return skip("redigo is not installed (Debian: golang-github-gomodule-redigo-dev)");
+    let probe = run(&mut go_command(&["list", "github.com/gomodule/redigo/redis"]), "");
+    if probe.code != Some(0) {
+        skip("redigo is not installed (Debian: golang-github-gomodule-redigo-dev)");
+        return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+
+    let folder = tempfile::tempdir().expect("create a temporary directory");
     let program = folder.path().join("redigo");
-    run(go(&["build", "-o"]).arg(&program).arg(client_script("redigo.go")), "").success();
+    run(go_command(&["build", "-o"]).arg(&program).arg(client_script("redigo.go")), "").success();
+
     run_client_program(&[program.as_ref()]);
 }
 
@@ -66,41 +74,16 @@ fn redigo() {
 #[ignore = "drives a program that a base system lacks"]
 fn fred() {
     require!(have_client("fred"));
+
     let target = clients_folder().join("fred");
     let mut cargo = Command::new(env!("CARGO"));
-    cargo
-        .args(["build", "--quiet", "--locked", "--manifest-path"])
-        .arg(client_script(".fred/Cargo.toml"));
-    run(cargo.arg("--target-dir").arg(&target), "").success();
-    // It sends the password as a word of a line, so a space in it would end it.
+    cargo.args(["build", "--quiet", "--locked"]);
+    cargo.arg("--manifest-path").arg(client_script(".fred/Cargo.toml"));
+    cargo.arg("--target-dir").arg(&target);
+    run(&mut cargo, "").success();
+
+    // fred sends the password in an inline command, where the space in the usual one would end it.
     run_client_program_with("secret", &[target.join("debug/drive-fred").as_ref()]);
-}
-
-// ---- One write that fails ----
-
-/// Calls a test for each installed library, with its name and a function that writes once through
-/// it. That takes a port and a mode of `tests/clients/one_write.*`, and returns what was printed.
-fn for_each_library(test: impl Fn(&str, &dyn Fn(u16, &str) -> String)) {
-    for (is_there, library, program, file) in [
-        (have_module("redis"), "redis_py", python(), "one_write.py"),
-        (have_module("glide_sync"), "valkey_glide", python(), "one_write.py"),
-        (have_client("node_modules/ioredis"), "ioredis", node_js(), "one_write.mjs"),
-        (have_client("node_modules/redis"), "node_redis", node_js(), "one_write.mjs"),
-        (have_library(&RUBY, "ruby-redis"), "redis_rb", "ruby".into(), "one_write.rb"),
-        (have_library(&PREDIS, "php-predis"), "predis", "php".into(), "one_write.php"),
-        (have_library(&PHPREDIS_PROBE, "php-redis"), "phpredis", "php".into(), "one_write.php"),
-    ] {
-        let write = |port: u16, mode: &str| {
-            let mut command = with_timeout(&program);
-            // Ruby's script drives one library, and takes no name.
-            command.arg(client_script(file)).args((library != "redis_rb").then_some(library));
-            command.arg(port.to_string()).args(mode.split_whitespace());
-            run_with_libraries(&mut command).success()
-        };
-        if is_there {
-            test(library, &write);
-        }
-    }
 }
 
 /// The libraries wrap `MULTI` and `EXEC` in their own functions. A node with a peer executes such a
@@ -108,38 +91,23 @@ fn for_each_library(test: impl Fn(&str, &dyn Fn(u16, &str) -> String)) {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn a_refused_transaction_is_an_error_and_stores_nothing() {
-    let ([first, _second], full) = (start_in_memory(&[]), Server::start(&["--max-memory", "1MiB"]));
+    let [with_peer, _peer] = start_in_memory(&[]);
+    let full = Server::start(&["--max-memory", "1MiB"]);
     full.fill_memory();
-    for_each_library(|library, write| {
-        assert_eq!(write(first.port, "transaction"), "OK\n", "{library}");
-        assert_eq!(first.connect().query("DEL key"), ":1", "{library}");
-        let said = write(full.port, "transaction");
-        // phpredis does not read the reply to `EXEC` if it is an error.
-        let has_reason = said.contains("memory") || library == "phpredis";
-        assert!(said.contains("error: ") && has_reason, "{library}: {said}");
-        assert_eq!(full.connect().query("GET key"), "nil", "{library}");
-    });
-}
 
-/// Runs a client through a proxy that closes the connection instead of the reply to the first
-/// write. Returns the client's result, and how many writes reached the server.
-fn with_a_lost_reply<T>(client: impl FnOnce(u16) -> T) -> (T, usize) {
-    let (server, writes) = (Server::start(&[]), Arc::new(AtomicUsize::new(0)));
-    let (port, counter) = (server.port, Arc::clone(&writes));
-    let proxy = listen(move |mut client| {
-        let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let mut bytes = [0; 65_536];
-        while let Ok(len @ 1..) = client.read(&mut bytes) {
-            server.write_all(&bytes[..len]).unwrap();
-            let is_write = bytes[..len].windows(5).any(|it| it.eq_ignore_ascii_case(b"\nSET\r"));
-            let len = server.read(&mut bytes).unwrap();
-            let is_lost = is_write && counter.fetch_add(1, Ordering::SeqCst) == 0;
-            if is_lost || client.write_all(&bytes[..len]).is_err() {
-                return;
-            }
-        }
-    });
-    (client(proxy), writes.load(Ordering::SeqCst))
+    for library in find_installed_libraries() {
+        let name = library.name;
+
+        let printed = library.write_once(with_peer.port, WriteMode::Transaction);
+        assert_eq!(printed, "OK\n", "{name}");
+        assert_eq!(with_peer.connect().query("DEL key"), ":1", "{name}");
+
+        let printed = library.write_once(full.port, WriteMode::Transaction);
+        assert!(printed.contains("error: "), "{name}: {printed}");
+        // phpredis does not read the reply to `EXEC` if it is an error.
+        assert!(printed.contains("memory") || name == "phpredis", "{name}: {printed}");
+        assert_eq!(full.connect().query("GET key"), "nil", "{name}");
+    }
 }
 
 /// Some libraries resend a write when its reply is lost. It may then be applied twice, with another
@@ -147,17 +115,165 @@ fn with_a_lost_reply<T>(client: impl FnOnce(u16) -> T) -> (T, usize) {
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn a_write_without_a_reply_is_not_retried_with_the_documented_settings() {
-    for_each_library(|library, write| {
-        let (said, writes) = with_a_lost_reply(|port| write(port, ""));
-        assert!(said.contains("error:") && writes == 1, "{library}: {writes} writes, {said}");
-        if ["redis_py", "ioredis", "redis_rb"].contains(&library) {
-            let by_default = with_a_lost_reply(|port| write(port, "default"));
-            assert_eq!(by_default, ("OK\n".into(), 2), "{library} repeats it by default");
+    const RESEND_BY_DEFAULT: [&str; 3] = ["redis_py", "ioredis", "redis_rb"];
+
+    for library in find_installed_libraries() {
+        let name = library.name;
+
+        let proxy = LossyProxy::start();
+        let printed = library.write_once(proxy.port, WriteMode::NoRetries);
+        assert!(printed.contains("error:"), "{name}: {printed}");
+        assert_eq!(proxy.write_count(), 1, "{name}");
+
+        // The settings are needed: without them, the write is applied twice.
+        if RESEND_BY_DEFAULT.contains(&name) {
+            let proxy = LossyProxy::start();
+            let printed = library.write_once(proxy.port, WriteMode::Default);
+            assert_eq!(printed, "OK\n", "{name}");
+            assert_eq!(proxy.write_count(), 2, "{name}");
         }
-    });
-    let (result, writes) = with_a_lost_reply(|port| {
-        let mut connection = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
-        redis::cmd("SET").arg("key").arg("v").exec(&mut connection)
-    });
-    assert!(result.is_err() && writes == 1, "the crate `redis`: {writes} writes, {result:?}");
+    }
+
+    // The `redis` crate needs no settings.
+    let proxy = LossyProxy::start();
+    let client = redis::Client::open(("127.0.0.1", proxy.port)).expect("create a client");
+    let mut connection = client.get_connection().expect("connect to the proxy");
+    let result = redis::cmd("SET").arg("key").arg("v").exec(&mut connection);
+    assert!(result.is_err(), "{result:?}");
+    assert_eq!(proxy.write_count(), 1);
+}
+
+/// Runs a script of `tests/clients`, which checks the replies that its library returns.
+fn check_script(interpreter: impl AsRef<OsStr>, script: &str) {
+    run_client_program(&[interpreter.as_ref(), client_script(script).as_ref()]);
+}
+
+/// Returns a `go` command that finds libraries among Debian's sources, and so needs no network.
+fn go_command(args: &[&str]) -> Command {
+    let mut command = Command::new("go");
+    command.args(args).env("GO111MODULE", "off").env("GOFLAGS", "");
+    command.env("GOPATH", "/usr/share/gocode");
+    command.env("GOCACHE", Path::new(env!("CARGO_TARGET_TMPDIR")).join("go-cache"));
+    command
+}
+
+/// A client library, and the script in `tests/clients` that makes one write through it.
+struct Library {
+    name: &'static str,
+    interpreter: PathBuf,
+    script: &'static str,
+}
+
+/// How a [`Library`] makes its write.
+enum WriteMode {
+    /// A `SET`, with the documented settings that turn retries off.
+    NoRetries,
+    /// A `SET`, with the library's default settings.
+    Default,
+    /// A `SET` inside a transaction.
+    Transaction,
+}
+
+impl Library {
+    fn new(name: &'static str, interpreter: impl Into<PathBuf>, script: &'static str) -> Library {
+        Library { name, interpreter: interpreter.into(), script }
+    }
+
+    /// Sets the key `key` on the server at `port`. Returns what the script has printed, which is
+    /// `OK` or the library's error.
+    fn write_once(&self, port: u16, mode: WriteMode) -> String {
+        let mut command = with_timeout(&self.interpreter);
+        command.arg(client_script(self.script));
+        // Ruby's script knows only one library, so it takes no name.
+        if self.name != "redis_rb" {
+            command.arg(self.name);
+        }
+        command.arg(port.to_string());
+
+        let mode_args: &[&str] = match mode {
+            WriteMode::NoRetries => &[],
+            WriteMode::Default => &["default"],
+            WriteMode::Transaction => &["transaction"],
+        };
+        run_with_libraries(command.args(mode_args)).success()
+    }
+}
+
+/// Returns each [`Library`] that is installed, and reports a skip for each of the others.
+fn find_installed_libraries() -> Vec<Library> {
+    let mut libraries = Vec::new();
+    if have_module("redis") {
+        libraries.push(Library::new("redis_py", python(), "one_write.py"));
+    }
+    if have_module("glide_sync") {
+        libraries.push(Library::new("valkey_glide", python(), "one_write.py"));
+    }
+    if have_client("node_modules/ioredis") {
+        libraries.push(Library::new("ioredis", node_js(), "one_write.mjs"));
+    }
+    if have_client("node_modules/redis") {
+        libraries.push(Library::new("node_redis", node_js(), "one_write.mjs"));
+    }
+    if have_library(&RUBY_PROBE, "ruby-redis") {
+        libraries.push(Library::new("redis_rb", "ruby", "one_write.rb"));
+    }
+    if have_library(&PREDIS_PROBE, "php-predis") {
+        libraries.push(Library::new("predis", "php", "one_write.php"));
+    }
+    if have_library(&PHPREDIS_PROBE, "php-redis") {
+        libraries.push(Library::new("phpredis", "php", "one_write.php"));
+    }
+    libraries
+}
+
+/// A new server behind a proxy. The proxy forwards the first `SET`, but then closes the connection
+/// instead of forwarding the reply.
+struct LossyProxy {
+    port: u16,
+    writes: Arc<AtomicUsize>,
+    _server: Server,
+}
+
+impl LossyProxy {
+    fn start() -> LossyProxy {
+        let server = Server::start(&[]);
+        let server_port = server.port;
+        let writes = Arc::new(AtomicUsize::new(0));
+
+        let counter = Arc::clone(&writes);
+        let port = listen(move |client| forward_requests(client, server_port, &counter));
+        LossyProxy { port, writes, _server: server }
+    }
+
+    /// Returns how many `SET`s have reached the server.
+    fn write_count(&self) -> usize {
+        self.writes.load(Ordering::SeqCst)
+    }
+}
+
+/// Serves one connection of a [`LossyProxy`], and counts its `SET`s in `writes`.
+fn forward_requests(mut client: TcpStream, server_port: u16, writes: &AtomicUsize) {
+    const SET: &[u8] = b"\nSET\r";
+
+    let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+    let mut buffer = [0; 64 * 1024];
+
+    while let Ok(request_len) = client.read(&mut buffer)
+        && request_len > 0
+    {
+        let request = &buffer[..request_len];
+        let is_write = request.windows(SET.len()).any(|bytes| bytes.eq_ignore_ascii_case(SET));
+        server.write_all(request).unwrap();
+        let reply_len = server.read(&mut buffer).unwrap();
+
+        if is_write {
+            let earlier_writes = writes.fetch_add(1, Ordering::SeqCst);
+            if earlier_writes == 0 {
+                return;
+            }
+        }
+        if client.write_all(&buffer[..reply_len]).is_err() {
+            return;
+        }
+    }
 }
