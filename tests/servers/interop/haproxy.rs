@@ -1,12 +1,22 @@
 //! HAProxy in front of a cluster: its health checks detect which nodes are available, and it
 //! forwards both RESP and HTTP requests.
 
-use crate::common::*;
 use std::collections::BTreeSet;
+use std::fs;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
 
-/// Three proxies: `redis` asks `PING`, `http` asks `/readyz`, and `named` does so by a name that no
-/// node knows.
+use tempfile::TempDir;
+
+use crate::common::{
+    ChildGuard, FAULT_INJECTION, Node, PASSWORD, RaftCluster, Server, WAIT_TIMEOUT, assert_has,
+    assert_like, code_blocks, encode_pipeline, have, poll, query, require, run, start_in_memory,
+    wait_for_text, wait_until,
+};
+
+/// A configuration with one proxy for each kind of health check. `redis` sends `PING`, `http` gets
+/// `/readyz`, and `named` gets `/readyz` with a `Host` that no node knows.
 const CHECKS: &str = r#"
 defaults
   timeout connect 5s
@@ -31,137 +41,201 @@ listen named
   SERVERS
 "#;
 
-/// An HAProxy with its sockets in a folder of its own, so that it takes no port; killed when
-/// dropped.
-struct HaProxy {
-    folder: TempDir,
-    _program: ChildGuard,
-}
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn health_checks_detect_which_nodes_are_available() {
+    const HTTP_GET: &str = "GET /keys/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
-impl HaProxy {
-    /// The proxies of [`CHECKS`] before these nodes.
-    fn with_checks(ports: &[u16]) -> HaProxy {
-        let server = |port: &u16| format!("server {port} 127.0.0.1:{port} check\n");
-        HaProxy::start(&CHECKS.replace("SERVERS", &String::from_iter(ports.iter().map(server))))
-    }
-
-    /// The proxy of the page on balancing, `kvstore`, before three nodes.
-    fn of_the_book(ports: [u16; 3]) -> HaProxy {
-        let mut text = code_blocks("src/book/balancing.md", "haproxy").remove(0);
-        let nodes = (8080..).zip(ports).map(|(its, own)| [its, own].map(|it| format!("host:{it}")));
-        let listener = ["127.0.0.1:8000".into(), "\"unix@FOLDER/kvstore\"".into()];
-        for [its, own] in nodes.chain([listener]) {
-            assert_has(&text, &its);
-            text = text.replace(&its, &own);
-        }
-        HaProxy::start(&text)
-    }
-
-    fn start(configuration: &str) -> HaProxy {
-        let folder = tempfile::tempdir().expect("a folder");
-        let text = format!("global\n stats socket \"FOLDER/stats\" mode 600\n{configuration}\n");
-        let file = folder.path().join("haproxy.cfg");
-        fs::write(&file, text.replace("FOLDER", folder.path().to_str().unwrap())).unwrap();
-        // It says here what is wrong with the file.
-        run(Command::new("haproxy").arg("-c").arg("-f").arg(&file), "").success();
-        let mut command = Command::new("haproxy");
-        command.args(["-db", "-f"]).arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
-        let program = ChildGuard(command.spawn().expect("haproxy runs"));
-        poll("HAProxy accepts", || UnixStream::connect(folder.path().join("stats")).ok());
-        HaProxy { folder, _program: program }
-    }
-
-    /// What a connection through `proxy` answers, to its end.
-    fn ask(&self, proxy: &str, request: impl AsRef<[u8]>) -> String {
-        let mut stream = UnixStream::connect(self.folder.path().join(proxy)).expect("it accepts");
-        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a limit");
-        stream.write_all(request.as_ref()).expect("written");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("text to the end");
-        answer
-    }
-
-    /// Waits until new connections reach these nodes, and no others.
-    #[track_caller]
-    fn wait_until_served_by(&self, ports: &[u16]) {
-        let served = |_| {
-            let answer = self.ask("kvstore", encode_pipeline("INFO server; QUIT"));
-            answer.lines().find_map(|line| line.strip_prefix("tcp_port:")?.parse::<u16>().ok())
-        };
-        let wanted = BTreeSet::from_iter(ports.iter().copied().map(Some));
-        wait_until(&format!("{ports:?} serve"), || {
-            (0..12).map(served).collect::<BTreeSet<_>>() == wanted
-        });
-    }
-
-    /// Waits until the proxies of [`CHECKS`] see a node in these states. While the first check
-    /// runs, a state has more words.
-    #[track_caller]
-    fn wait_for_states(&self, port: u16, states: [&str; 3]) {
-        wait_until(&format!("{port} is {states:?}"), || {
-            let table = self.ask("stats", "show stat\n");
-            let rows = Vec::from_iter(table.lines().map(|line| Vec::from_iter(line.split(','))));
-            let column = rows[0].iter().position(|name| *name == "status").expect("a column");
-            let rows = rows.iter().filter(|row| row.get(1) == Some(&&*port.to_string()));
-            rows.map(|row| row[column]).eq(states)
-        });
-    }
-}
-
-external_tests! {
-    health_checks_detect_which_nodes_are_available if have("haproxy", "haproxy") => check_nodes();
-    the_documented_configuration_works_without_raft if have("haproxy", "haproxy") =>
-        balance_without_raft();
-    the_documented_configuration_works_with_raft if have("haproxy", "haproxy") =>
-        balance_with_raft();
-}
-
-fn check_nodes() {
+    require!(have("haproxy", "haproxy"));
     let [first, mut second] = start_in_memory(&[]);
-    let proxy = HaProxy::with_checks(&[first.port, second.port]);
+    let proxy = HaProxy::start_with_all_checks(&[first.port, second.port]);
     proxy.wait_for_states(second.port, ["UP"; 3]);
+
     second.kill();
     proxy.wait_for_states(second.port, ["DOWN"; 3]);
     proxy.wait_for_states(first.port, ["UP"; 3]);
-    // Only the other node is asked.
+
+    // If the dead node were still in the rotation, it would get some of these requests.
     for _ in 0..4 {
-        assert_eq!(proxy.ask("redis", encode_pipeline("SET k v; QUIT")), "+OK\r\n+OK\r\n");
-        let get = "GET /keys/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        assert_like(proxy.ask("http", get), "HTTP/1.1 200 …\r\n\r\nv");
+        assert_eq!(proxy.send("redis", encode_pipeline("SET k v; QUIT")), "+OK\r\n+OK\r\n");
+        assert_like(proxy.send("http", HTTP_GET), "HTTP/1.1 200 …\r\n\r\nv");
     }
+
     second.restart();
     proxy.wait_for_states(second.port, ["UP"; 3]);
-
-    // `PING` needs the password, so `redis-check` finds the node down, as it does with Redis.
-    let locked = Server::with_password(PASSWORD, &[]);
-    HaProxy::with_checks(&[locked.port]).wait_for_states(locked.port, ["DOWN", "UP", "UP"]);
 }
 
-/// A node that is killed, starts or cannot write gets no clients.
-fn balance_without_raft() {
+/// `PING` needs the password, so `redis-check` finds the node down, as it does with Redis.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn only_the_http_checks_work_without_the_password() {
+    require!(have("haproxy", "haproxy"));
+    let server = Server::with_password(PASSWORD, &[]);
+
+    let proxy = HaProxy::start_with_all_checks(&[server.port]);
+
+    proxy.wait_for_states(server.port, ["DOWN", "UP", "UP"]);
+}
+
+/// A node gets no clients while it cannot write or is dead.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn the_documented_configuration_works_without_raft() {
+    require!(have("haproxy", "haproxy"));
     let [first, mut third] = start_in_memory(&[]);
     let second = Node::small_disk().peer(first.port).start();
-    let proxy = HaProxy::of_the_book([first.port, second.port, third.port]);
+    let proxy = HaProxy::start_as_documented([first.port, second.port, third.port]);
     proxy.wait_until_served_by(&[first.port, second.port, third.port]);
-    wait_for_text("read-only", || query(&second, &format!("PUT k {}", "v".repeat(100_000))));
+
+    let too_large_for_disk = format!("PUT k {}", "v".repeat(100_000));
+    wait_for_text("read-only", || query(&second, &too_large_for_disk));
     proxy.wait_until_served_by(&[first.port, third.port]);
+
     third.kill();
     proxy.wait_until_served_by(&[first.port]);
+
     third.restart();
     proxy.wait_until_served_by(&[first.port, third.port]);
 }
 
-/// A node that is killed or cut off from the others gets no clients.
-fn balance_with_raft() {
+/// A node gets no clients while it is partitioned from the others or is dead.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn the_documented_configuration_works_with_raft() {
+    require!(have("haproxy", "haproxy"));
     let mut cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     let leader = cluster.leader();
-    let ports = [0, 1, 2].map(|step| cluster[(leader + step) % 3].port);
-    let proxy = HaProxy::of_the_book(ports);
-    proxy.wait_until_served_by(&ports);
-    for (is_cut, serving) in [(true, &ports[..2]), (false, &ports)] {
-        cluster[(leader + 2) % 3].set_partitioned(is_cut);
-        proxy.wait_until_served_by(serving);
-    }
+    let leader_port = cluster[leader].port;
+    let follower_port = cluster[(leader + 1) % 3].port;
+    let isolated = &cluster[(leader + 2) % 3];
+    let isolated_port = isolated.port;
+
+    let all_ports = [leader_port, follower_port, isolated_port];
+    let proxy = HaProxy::start_as_documented(all_ports);
+    proxy.wait_until_served_by(&all_ports);
+
+    isolated.set_partitioned(true);
+    proxy.wait_until_served_by(&[leader_port, follower_port]);
+
+    isolated.set_partitioned(false);
+    proxy.wait_until_served_by(&all_ports);
+
     cluster[leader].kill();
-    proxy.wait_until_served_by(&ports[1..]);
+    proxy.wait_until_served_by(&[follower_port, isolated_port]);
+}
+
+/// An HAProxy process, which is killed when dropped. It listens on Unix sockets in a temporary
+/// folder, so it needs no port.
+struct HaProxy {
+    folder: TempDir,
+    _process: ChildGuard,
+}
+
+impl HaProxy {
+    /// Starts the proxies of [`CHECKS`] in front of the nodes at `ports`.
+    fn start_with_all_checks(ports: &[u16]) -> HaProxy {
+        let mut servers = String::new();
+        for port in ports {
+            servers += &format!("server {port} 127.0.0.1:{port} check\n");
+        }
+        HaProxy::start(&CHECKS.replace("SERVERS", &servers))
+    }
+
+    /// Starts the manual's proxy, which is named `kvstore`, in front of the nodes at `ports`.
+    fn start_as_documented(ports: [u16; 3]) -> HaProxy {
+        let mut configuration = code_blocks("src/book/balancing.md", "haproxy").remove(0);
+
+        for (documented, actual) in [
+            ("host:8080", format!("host:{}", ports[0])),
+            ("host:8081", format!("host:{}", ports[1])),
+            ("host:8082", format!("host:{}", ports[2])),
+            ("127.0.0.1:8000", "\"unix@FOLDER/kvstore\"".to_string()),
+        ] {
+            assert_has(&configuration, documented);
+            configuration = configuration.replace(documented, &actual);
+        }
+        HaProxy::start(&configuration)
+    }
+
+    /// Starts HAProxy, and waits until it accepts connections. In `configuration`, `FOLDER` stands
+    /// for the folder of the sockets.
+    fn start(configuration: &str) -> HaProxy {
+        let folder = tempfile::tempdir().expect("create a temporary directory");
+        let text = format!("global\n stats socket \"FOLDER/stats\" mode 600\n{configuration}\n");
+        let file = folder.path().join("haproxy.cfg");
+        fs::write(&file, text.replace("FOLDER", folder.path().to_str().unwrap())).unwrap();
+
+        // Check the file first, so that a failure shows what is wrong with it.
+        run(Command::new("haproxy").arg("-c").arg("-f").arg(&file), "").success();
+
+        let mut command = Command::new("haproxy");
+        command.args(["-db", "-f"]).arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
+        let process = ChildGuard(command.spawn().expect("run haproxy"));
+        poll("HAProxy accepts connections", || {
+            UnixStream::connect(folder.path().join("stats")).ok()
+        });
+        HaProxy { folder, _process: process }
+    }
+
+    /// Sends `request` on a new connection to one of HAProxy's sockets, and returns all that
+    /// arrives until the connection is closed.
+    fn send(&self, socket: &str, request: impl AsRef<[u8]>) -> String {
+        let path = self.folder.path().join(socket);
+        let mut stream = UnixStream::connect(path).expect("connect to HAProxy");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("set the timeout");
+        stream.write_all(request.as_ref()).expect("send the request");
+
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).expect("read the reply");
+        reply
+    }
+
+    /// Waits until new connections through the manual's proxy reach these nodes, and no others.
+    #[track_caller]
+    fn wait_until_served_by(&self, ports: &[u16]) {
+        // Enough to go round three nodes several times.
+        const CONNECTIONS: usize = 12;
+
+        let expected: BTreeSet<Option<u16>> = ports.iter().copied().map(Some).collect();
+        wait_until(&format!("exactly {ports:?} get connections"), || {
+            let mut reached = BTreeSet::new();
+            for _ in 0..CONNECTIONS {
+                reached.insert(self.find_serving_port());
+            }
+            reached == expected
+        });
+    }
+
+    /// Returns the port of the node that a new connection reaches, or `None` if no node replies.
+    fn find_serving_port(&self) -> Option<u16> {
+        let info = self.send("kvstore", encode_pipeline("INFO server; QUIT"));
+        let port = info.lines().find_map(|line| line.strip_prefix("tcp_port:"))?;
+        port.parse().ok()
+    }
+
+    /// Waits until the proxies of [`CHECKS`], in their order, see the node at `port` in exactly
+    /// these states. Until its first check is done, a node has a longer state such as `UP 1/2`.
+    #[track_caller]
+    fn wait_for_states(&self, port: u16, states: [&str; 3]) {
+        wait_until(&format!("{port} is {states:?}"), || self.read_states(port) == states);
+    }
+
+    /// Returns the state of the node at `port` in each proxy.
+    fn read_states(&self, port: u16) -> Vec<String> {
+        // The statistics are CSV. The second column is a server's name, which is its port here.
+        let table = self.send("stats", "show stat\n");
+        let header = table.lines().next().expect("the table has a header");
+        let status_column = header.split(',').position(|name| name == "status");
+        let status_column = status_column.expect("the table has a status column");
+        let server_name = port.to_string();
+
+        let mut states = Vec::new();
+        for row in table.lines() {
+            let cells: Vec<&str> = row.split(',').collect();
+            if cells.get(1) == Some(&server_name.as_str()) {
+                states.push(cells[status_column].to_string());
+            }
+        }
+        states
+    }
 }

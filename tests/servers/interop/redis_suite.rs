@@ -2,40 +2,68 @@
 //! `.ci/run` fetches them from Debian's source package. `redis_suite_skip.txt` lists the tests that
 //! need a command which this server does not have.
 
-use crate::common::*;
-use kvstore::command;
+use kvstore::command::find_command;
 
-/// The tests that are left, of `unit/protocol` (14) and `unit/quit` (3).
-const PASSED: usize = 17;
-
-/// Names of skipped tests with the reason beside each.
-fn skip_list() -> Vec<(&'static str, &'static str)> {
-    let lines = include_str!("redis_suite_skip.txt").lines().filter(|line| !line.starts_with('#'));
-    lines.map(|line| line.split_once(" | ").expect("a name and a reason")).collect()
-}
-
-#[test]
-fn every_skipped_test_needs_an_unsupported_command() {
-    for (name, reason) in skip_list() {
-        let exists = reason.split(' ').any(|word| command::find_command(word.as_bytes()).is_some());
-        assert!(!exists || reason.starts_with(char::is_lowercase), "'{name}' should run");
-    }
-}
+use crate::common::{
+    Server, assert_has, clients_folder, command_from, have, have_client, require, run, split_args,
+    temp_file_with,
+};
 
 #[test]
 #[ignore = "needs Redis's source, which .ci/run fetches"]
 fn the_protocol_and_quit_tests_of_redis_pass() {
+    // The tests that are not skipped: 14 of `unit/protocol`, and 3 of `unit/quit`.
+    const PASSING_TESTS: usize = 17;
+
     require!(have_client("redis-source/runtest") && have("tclsh", "tcl"));
-    let names: Vec<&str> = skip_list().iter().map(|(name, _)| *name).collect();
-    let (server, skip_file) = (Server::start(&[]), temp_file_with(names.join("\n") + "\n"));
+    let server = Server::start(&[]);
+    let skipped: Vec<&str> = parse_skip_list().iter().map(|test| test.name).collect();
+    let skip_file = temp_file_with(skipped.join("\n") + "\n");
+
     let mut suite =
         command_from(format!("timeout 120 ./runtest --host 127.0.0.1 --port {}", server.port));
     suite.args(split_args("--singledb --ignore-encoding --ignore-digest --durable --clients 1"));
     suite.args(split_args("--single unit/protocol --single unit/quit"));
     suite.current_dir(clients_folder().join("redis-source"));
-    let printed = run(suite.arg("--skipfile").arg(skip_file.path()), "").success();
-    let count = |mark: &str| printed.matches(&format!("{mark}\u{1b}[0m]: ")).count();
-    let counts = ["ok", "skip", "err", "exception"].map(count);
-    assert_eq!(counts, [PASSED, names.len(), 0, 0], "{printed}");
-    assert!(printed.contains("All tests passed without errors!"), "{printed}");
+    suite.arg("--skipfile").arg(skip_file.path());
+    let printed = run(&mut suite, "").success();
+
+    let expected = [("ok", PASSING_TESTS), ("skip", skipped.len()), ("err", 0), ("exception", 0)];
+    for (outcome, count) in expected {
+        // The suite prints `[ok]: name`, with an escape sequence that ends the word's colour.
+        let marker = format!("{outcome}\u{1b}[0m]: ");
+        assert_eq!(printed.matches(&marker).count(), count, "{outcome}: {printed}");
+    }
+    assert_has(&printed, "All tests passed without errors!");
+}
+
+/// When the server gains a command, the tests that were skipped for lack of it must run again.
+#[test]
+fn every_skipped_test_needs_an_unsupported_command() {
+    for test in parse_skip_list() {
+        // A reason in lowercase is a description, and not a list of commands.
+        if test.reason.starts_with(char::is_lowercase) {
+            continue;
+        }
+
+        for command in test.reason.split(' ') {
+            let is_supported = find_command(command.as_bytes()).is_some();
+            assert!(!is_supported, "{command} exists, so '{}' should run", test.name);
+        }
+    }
+}
+
+/// A line of `redis_suite_skip.txt`.
+struct SkippedTest {
+    name: &'static str,
+    reason: &'static str,
+}
+
+fn parse_skip_list() -> Vec<SkippedTest> {
+    let mut tests = Vec::new();
+    for line in include_str!("redis_suite_skip.txt").lines().filter(|line| !line.starts_with('#')) {
+        let (name, reason) = line.split_once(" | ").expect("the line has a name and a reason");
+        tests.push(SkippedTest { name, reason });
+    }
+    tests
 }
