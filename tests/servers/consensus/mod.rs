@@ -1,6 +1,6 @@
 //! Raft mode: several nodes with `--raft`.
 
-mod raft;
-mod raft_disk;
-mod raft_members;
-mod raft_transfer;
+mod failover;
+mod joining;
+mod persistence;
+mod state_transfer;
