@@ -1,6 +1,22 @@
-//! Raft mode: several nodes with `--raft`.
+//! With `--raft`, a cluster behaves like a single store as long as a majority of its voters works.
+//!
+//! - Every node accepts every command, and a read sees all acknowledged writes: `requests.rs`.
+//! - A majority replaces a lost leader, and a minority refuses requests: `failover.rs`.
+//! - Acknowledged writes survive even if all nodes crash at once: `persistence.rs`.
+//! - A node that is too far behind for the log still catches up: `state_transfer.rs`.
+//! - New nodes join the right cluster, and two clusters never merge: `joining.rs`.
+//! - Any member but the last voter can be removed, and its id never returns: `removal.rs`.
+//! - Members stay connected, and find each other at new addresses: `links.rs`.
+//! - After the loss of a majority, a survivor can become a new cluster: `survivors.rs`.
+//!
+//! These tests stage one scenario each. [`crate::faults`] checks what concurrent clients observe
+//! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
 mod failover;
 mod joining;
+mod links;
 mod persistence;
+mod removal;
+mod requests;
 mod state_transfer;
+mod survivors;

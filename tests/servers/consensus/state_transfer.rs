@@ -1,122 +1,229 @@
-//! State transfer: when a node needs entries that the leader has already discarded, the leader
-//! sends it the keys that differ instead.
+//! A node catches up even if the leader has discarded the log entries that it needs.
+//!
+//! The leader then sends the keys that differ instead, which is called a *state transfer*.
 
-use crate::common::*;
+use std::thread;
+use std::time::{Duration, Instant};
 
-const OPTIONS: [&str; 2] = ["--election-timeout=500", FAULT_INJECTION];
+use kvstore::client::encode_request;
+use kvstore::random::Random;
 
-fn three() -> RaftCluster {
-    RaftCluster::start(3, &OPTIONS)
+use crate::common::{
+    FAULT_INJECTION, MIB, Node, RaftCluster, Server, assert_ok, assert_within, own_keys, put_all,
+    put_keys, query, replication_number, under_load, wait_until,
+};
+
+const ELECTION_TIMEOUT: &str = "--election-timeout=500";
+const OPTIONS: [&str; 2] = [ELECTION_TIMEOUT, FAULT_INJECTION];
+
+/// The size of the values that a joining node has to receive.
+const VALUE_BYTES: usize = 1_000;
+
+/// The number of clients that write while a node joins.
+const WRITERS: usize = 4;
+
+/// In the Raft paper, the leader sends a whole snapshot. A follower that has missed a hundred
+/// changes would then cost as much as an empty one.
+#[test]
+#[ignore = "writes 80 MiB"]
+fn a_node_that_was_offline_receives_only_changed_keys_in_ci() {
+    check_return_after_absence(20_000);
 }
 
-/// Writes so much that the leader keeps none of the entries before in memory, and leaves no key.
-fn push_out_entries(leader: &Server) {
-    let (mut conn, set) = (leader.connect(), resp(&[b"SET", b"long", &vec![b'x'; 4 * MIB]]));
-    (0..20).for_each(|_| conn.assert_reply(&set, "+OK\r\n"));
-    conn.check("DEL long -> :1");
+#[test]
+#[ignore = "full size: a million keys"]
+fn a_node_that_was_offline_receives_only_changed_keys_out_of_a_million() {
+    check_return_after_absence(1_000_000);
 }
 
-/// A follower is away while 100 of so many keys change.
-fn return_after_an_absence(count: usize) {
-    let mut cluster = three();
-    let (leader, away) = (cluster.leader(), cluster.follower());
-    put_keys(&cluster[leader], count, 25);
-    cluster.wait_until_converged();
-    cluster[away].kill();
-    put_all(&cluster[leader], (0..50).chain(count..count + 25).map(|key| format!("key{key} new")));
-    let gone: String = (100..125).map(|key| format!(" key{key}")).collect();
-    assert_eq!(query(&cluster[leader], &format!("DEL{gone}")), "25");
-    push_out_entries(&cluster[leader]);
-    cluster.wait_until_converged();
-    let before = replication_number(&cluster[leader], "sent_bytes");
-    cluster[away].restart();
-    cluster.wait_until_converged();
-    let sent = replication_number(&cluster[leader], "sent_bytes") - before;
-    assert!(sent < MIB as u64, "{sent} bytes were sent");
-    assert_eq!(replication_number(&cluster[away], "raft_states_installed"), 1);
-    assert_eq!(own_keys(&cluster[away]), count);
-    assert_eq!(query(&cluster[away], "MGET key7 key77"), format!("new\n{}\n", "v".repeat(25)));
-    // What it got survives.
-    cluster[away].wait_for_log("resuming log replication");
-    cluster[away].restart();
-    cluster.wait_until_converged();
-    assert_eq!(own_keys(&cluster[away]), count);
+/// Clients keep writing during a transfer. If the leader discarded those entries too, the new node
+/// would need another transfer after each one, and would never catch up.
+#[test]
+#[ignore = "writes 100 MiB"]
+fn an_empty_node_joins_under_writes_in_ci() {
+    let mut cluster = RaftCluster::start(3, &OPTIONS);
+    let join = Join { key_count: 20_000, write_bytes_per_second: 2_000_000, seconds_max: 70 };
+
+    check_join_under_writes(&mut cluster, Node::raft(), join);
 }
 
-test_cases! {
-    #[ignore = "writes 80 MiB"]
-    a_node_that_was_offline_receives_only_changed_keys_in_ci => return_after_an_absence(20_000);
-    #[ignore = "full size: a million keys"]
-    a_node_that_was_offline_receives_only_changed_keys_out_of_a_million =>
-        return_after_an_absence(1_000_000);
+#[test]
+#[ignore = "full size: 400,000 keys of 1 KB"]
+fn an_empty_node_joins_under_writes_at_full_speed() {
+    let mut cluster = RaftCluster::start(3, &OPTIONS);
+    let join = Join { key_count: 400_000, write_bytes_per_second: u64::MAX, seconds_max: 260 };
+
+    check_join_under_writes(&mut cluster, Node::raft(), join);
 }
 
-/// An empty node joins a cluster with so many keys of 1 KB, while four clients write `rate` bytes a
-/// second together. It must become a voter within so many seconds.
-fn join_under_writes(cluster: &mut RaftCluster, new: Node, count: usize, rate: u64, seconds: u64) {
-    let leader = cluster.leader();
-    put_keys(&cluster[leader], count, 1_000);
-    push_out_entries(&cluster[leader]);
-    cluster.add(new.with(&OPTIONS));
-    let (leader, started_at) = (&cluster[leader], Instant::now());
-    let write = |client: usize, goes_on: &dyn Fn() -> bool| {
-        let (mut conn, mut random) = (leader.connect(), Random(client as u64));
-        let value = "w".repeat(1_000);
-        for round in (1..).take_while(|_| goes_on()) {
-            let puts = (0..20).map(|_| format!("PUT key{} {value}\n", random.below(20_000)));
-            conn.assert_reply(String::from_iter(puts), "OK\n".repeat(20));
-            let due = Duration::from_millis(round * 4 * 20_000 * 1_000 / rate);
-            thread::sleep(due.saturating_sub(started_at.elapsed()));
-        }
-    };
-    under_load(4, write, || {
-        // It may take longer than `wait_until` allows.
-        while replication_number(leader, "raft_voters") < cluster.nodes.len() as u64 {
-            assert_within(seconds, started_at);
-            thread::sleep(Duration::from_millis(50));
-        }
-    });
-    let new = cluster.nodes.last().expect("it was added");
-    assert_ne!(replication_number(new, "raft_states_installed"), 0);
-    cluster.wait_until_converged();
-    assert_eq!(own_keys(new), own_keys(leader));
-}
-
-test_cases! {
-    #[ignore = "writes 100 MiB"]
-    an_empty_node_joins_under_writes_in_ci =>
-        join_under_writes(&mut three(), Node::raft(), 20_000, 2_000_000, 70);
-    #[ignore = "full size: 400,000 keys of 1 KB"]
-    an_empty_node_joins_under_writes_at_full_speed =>
-        join_under_writes(&mut three(), Node::raft(), 400_000, u64::MAX, 260);
-}
-
+/// A transfer that takes long must not be mistaken for a dead link, and be cut off again and again.
 #[test]
 #[ignore = "full size: 40 MB at 1 MB/s, longer than the pause between two HELLOs"]
 fn a_node_on_a_slow_link_catches_up_while_writes_use_half_its_bandwidth() {
-    // Once the node is a voter, each write waits for the slow path.
-    let mut cluster = RaftCluster::start(1, &[OPTIONS[0], "--request-timeout=30"]);
-    let (new, _) = Node::raft().behind_slow_proxy(1_000_000);
-    join_under_writes(&mut cluster, new, 40_000, 500_000, 430);
+    const LINK_BYTES_PER_SECOND: u64 = 1_000_000;
+
+    // Once the new node is a voter, each write has to wait for the slow link.
+    let mut cluster = RaftCluster::start(1, &[ELECTION_TIMEOUT, "--request-timeout=30"]);
+    let (new_node, _) = Node::raft().behind_slow_proxy(LINK_BYTES_PER_SECOND);
+    let write_bytes_per_second = LINK_BYTES_PER_SECOND / 2;
+    let join = Join { key_count: 40_000, write_bytes_per_second, seconds_max: 430 };
+
+    check_join_under_writes(&mut cluster, new_node, join);
+
     // On a busy machine, 5 s may pass without a reply. Nothing else may break the link.
-    let silences = cluster[0].log().matches("no response for").count() as u64;
-    assert!(replication_number(&cluster[0], "links_broken") <= silences);
+    let timeouts = cluster[0].log().matches("no response for").count() as u64;
+    let broken_links = replication_number(&cluster[0], "links_broken");
+    assert!(broken_links <= timeouts, "{broken_links} broken links, {timeouts} timeouts");
 }
 
+/// If a transfer started over after each broken connection, it might never finish on a bad network.
 #[test]
 #[ignore = "waits for a slow path"]
 fn an_interrupted_transfer_resumes_with_the_remaining_differences_in_ci() {
-    const BYTES: u64 = 5_000_000;
+    const DATA_BYTES: u64 = 5_000_000;
+    const LINK_BYTES_PER_SECOND: u64 = 1_000_000;
+    const INTERRUPT_AFTER_BYTES: u64 = DATA_BYTES * 6 / 10;
+    // Starting over would send 160 % of the data in all.
+    const SENT_BYTES_MAX: u64 = DATA_BYTES * 15 / 10;
+
     let mut cluster = RaftCluster::start(1, &OPTIONS);
-    put_keys(&cluster[0], BYTES as usize / 1_000, 1_000);
-    push_out_entries(&cluster[0]);
-    let (new, path) = Node::raft().with(&OPTIONS).behind_slow_proxy(1_000_000);
-    cluster.add(new);
-    let sent = || replication_number(&cluster[0], "sent_bytes");
-    wait_until("more than half has left", || sent() > BYTES * 6 / 10);
-    assert_ok(&cluster[0], &format!("PARTITION localhost:{path}"));
-    assert_ok(&cluster[0], "HEAL");
+    put_keys(&cluster[0], DATA_BYTES as usize / VALUE_BYTES, VALUE_BYTES);
+    evict_log_entries(&cluster[0]);
+    let (new_node, proxy_port) =
+        Node::raft().with(&OPTIONS).behind_slow_proxy(LINK_BYTES_PER_SECOND);
+    cluster.add(new_node);
+    let leader = &cluster[0];
+
+    wait_until("most of the data is sent", || count_sent_bytes(leader) > INTERRUPT_AFTER_BYTES);
+    assert_ok(leader, &format!("PARTITION localhost:{proxy_port}"));
+    assert_ok(leader, "HEAL");
+
     cluster.wait_for_voters(2);
-    assert!(sent() < BYTES * 15 / 10, "{} bytes were sent", sent());
+    let sent_bytes = count_sent_bytes(leader);
+    assert!(sent_bytes < SENT_BYTES_MAX, "{sent_bytes} bytes were sent");
     cluster.wait_until_converged();
+}
+
+/// Changes 100 of `key_count` keys while a follower is down, and checks how it catches up.
+fn check_return_after_absence(key_count: usize) {
+    const SMALL_VALUE_BYTES: usize = 25;
+
+    let mut cluster = RaftCluster::start(3, &OPTIONS);
+    let leader = cluster.leader();
+    let absent = cluster.follower();
+    put_keys(&cluster[leader], key_count, SMALL_VALUE_BYTES);
+    cluster.wait_until_converged();
+
+    // The follower misses 50 updates, 25 new keys and 25 deletes.
+    cluster[absent].kill();
+    put_all(&cluster[leader], (0..50).map(|number| format!("key{number} new")));
+    put_all(&cluster[leader], (key_count..key_count + 25).map(|number| format!("key{number} new")));
+    let deleted_keys: Vec<String> = (100..125).map(|number| format!("key{number}")).collect();
+    assert_eq!(query(&cluster[leader], &format!("DEL {}", deleted_keys.join(" "))), "25");
+    evict_log_entries(&cluster[leader]);
+    cluster.wait_until_converged();
+
+    let sent_before = count_sent_bytes(&cluster[leader]);
+    cluster[absent].restart();
+    cluster.wait_until_converged();
+
+    // One small transfer has brought the follower up to date.
+    let sent_bytes = count_sent_bytes(&cluster[leader]) - sent_before;
+    assert!(sent_bytes < MIB as u64, "{sent_bytes} bytes were sent");
+    assert_eq!(replication_number(&cluster[absent], "raft_states_installed"), 1);
+    assert_eq!(own_keys(&cluster[absent]), key_count);
+    let old_value = "v".repeat(SMALL_VALUE_BYTES);
+    assert_eq!(query(&cluster[absent], "MGET key7 key77"), format!("new\n{old_value}\n"));
+
+    // The transferred state survives a crash.
+    cluster[absent].wait_for_log("resuming log replication");
+    cluster[absent].restart();
+    cluster.wait_until_converged();
+    assert_eq!(own_keys(&cluster[absent]), key_count);
+}
+
+/// The conditions under which a node joins.
+struct Join {
+    /// How many keys the cluster has beforehand.
+    key_count: usize,
+    /// How fast all clients together write meanwhile.
+    write_bytes_per_second: u64,
+    /// How long the node may take to become a voter.
+    seconds_max: u64,
+}
+
+/// Checks that the empty `new_node` becomes a voter by a state transfer, and ends up with all keys.
+fn check_join_under_writes(cluster: &mut RaftCluster, new_node: Node, join: Join) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+    let leader = cluster.leader();
+    put_keys(&cluster[leader], join.key_count, VALUE_BYTES);
+    evict_log_entries(&cluster[leader]);
+
+    cluster.add(new_node.with(&OPTIONS));
+    let leader = &cluster[leader];
+    let started_at = Instant::now();
+    under_load(
+        WRITERS,
+        |writer, should_continue| {
+            let random = Random(writer as u64);
+            write_steadily(leader, random, join.write_bytes_per_second, should_continue);
+        },
+        || {
+            // This may take longer than `wait_until` allows.
+            while replication_number(leader, "raft_voters") < cluster.nodes.len() as u64 {
+                assert_within(join.seconds_max, started_at);
+                thread::sleep(POLL_INTERVAL);
+            }
+        },
+    );
+
+    let new_node = cluster.nodes.last().expect("the node was added");
+    assert_ne!(replication_number(new_node, "raft_states_installed"), 0);
+    cluster.wait_until_converged();
+    assert_eq!(own_keys(new_node), own_keys(leader));
+}
+
+/// Overwrites random keys, at a pace at which [`WRITERS`] such clients reach `bytes_per_second`.
+fn write_steadily(
+    leader: &Server,
+    mut random: Random,
+    bytes_per_second: u64,
+    should_continue: &dyn Fn() -> bool,
+) {
+    const OVERWRITTEN_KEYS: u64 = 20_000;
+    const PIPELINE_LEN: usize = 20;
+
+    let started_at = Instant::now();
+    let mut connection = leader.connect();
+    let value = "w".repeat(VALUE_BYTES);
+    let mut bytes_of_all_writers = 0;
+
+    while should_continue() {
+        let mut pipeline = String::new();
+        for _ in 0..PIPELINE_LEN {
+            pipeline += &format!("PUT key{} {value}\n", random.below(OVERWRITTEN_KEYS));
+        }
+        connection.assert_reply(pipeline, "OK\n".repeat(PIPELINE_LEN));
+
+        bytes_of_all_writers += (WRITERS * PIPELINE_LEN * VALUE_BYTES) as u64;
+        let next_due = Duration::from_millis(bytes_of_all_writers * 1_000 / bytes_per_second);
+        thread::sleep(next_due.saturating_sub(started_at.elapsed()));
+    }
+}
+
+/// Makes the leader discard all earlier log entries, by writing 80 MiB where it keeps 64 MiB in
+/// memory. Leaves no key behind.
+fn evict_log_entries(leader: &Server) {
+    let mut connection = leader.connect();
+    let set = encode_request(&[b"SET", b"long", &vec![b'x'; 4 * MIB]]);
+    for _ in 0..20 {
+        connection.assert_reply(&set, "+OK\r\n");
+    }
+    connection.check("DEL long -> :1");
+}
+
+/// Returns how many bytes a node has sent to its peers.
+fn count_sent_bytes(node: &Server) -> u64 {
+    replication_number(node, "sent_bytes")
 }
