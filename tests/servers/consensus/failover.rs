@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use kvstore::client::{Client, SILENCE_TIMEOUT};
 
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_like, assert_within, http, query,
-    replication_number, wait_for_field, wait_for_reply, wait_until,
+    FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, assert_like, assert_within,
+    encode_pipeline, http, poll, query, replication_number, wait_for_field, wait_for_reply,
+    wait_until,
 };
 
 /// When the leader's process dies, the operating system closes its connections. The followers
@@ -46,6 +47,7 @@ fn a_killed_leader_is_replaced_and_nothing_is_lost() {
 
 /// Leader A is cut off, and B and C elect a new leader. If A kept acknowledging writes, the two
 /// sides would diverge (a *split brain*), and one side's writes would be lost when they reconnect.
+/// If A kept answering reads, it would return values that the new leader has overwritten.
 #[test]
 fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
     let cluster = RaftCluster::start(3, &[FAST_ELECTIONS, FAULT_INJECTION, "--request-timeout=1"]);
@@ -53,6 +55,10 @@ fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
     let old_leader = &cluster[cluster.leader()];
 
     old_leader.set_partitioned(true);
+
+    // Send a read while the node still believes that it leads. The reply is checked below.
+    let mut reader = old_leader.connect();
+    reader.send(encode_pipeline("GET vegetable"));
 
     // If the old leader appends the write before it steps down, it cannot know whether the entry
     // will be committed. If it steps down first, it knows that the write is not stored.
@@ -67,6 +73,9 @@ fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
         assert_eq!(unknown_outcomes, 0);
     }
 
+    // No majority confirms that the node still leads, so it cannot even say that a key is missing.
+    assert_like(reader.read_reply(), "-CLUSTERDOWN …");
+
     // The other two nodes are a majority.
     let mut majority = cluster.addresses();
     majority.retain(|address| *address != old_leader.client_address());
@@ -77,6 +86,39 @@ fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
     old_leader.set_partitioned(false);
     cluster.wait_until_converged();
     assert_eq!(cluster.query("GET fruit"), "plum");
+}
+
+/// A follower forwards an `INCR`, and the leader stalls before it replies. The leader may still
+/// execute the request when it wakes up. If the follower had said `not stored`, the client would
+/// retry, and count twice.
+#[test]
+fn a_forwarded_write_without_a_reply_has_an_unknown_outcome() {
+    // With its long election timeout, the follower keeps forwarding to the paused leader.
+    let cluster = RaftCluster::from_nodes([
+        Node::raft().with(&[FAST_ELECTIONS]),
+        Node::raft().with(&["--election-timeout=10000", "--request-timeout=1"]),
+    ]);
+    let leader = &cluster[0];
+    let follower = &cluster[1];
+
+    // If the link is waiting for the reply to a heartbeat, the write never leaves the follower.
+    // Then `not stored` is true, and the test tries again.
+    let refusal = poll("the write reaches the paused leader", || {
+        wait_for_reply(follower, "GET visits", NIL);
+
+        leader.set_paused(true);
+        let refusal = query(follower, "INCR visits");
+        leader.set_paused(false);
+
+        if refusal.contains("not stored") {
+            cluster.put("other", "value");
+            assert_eq!(cluster.query("GET visits"), NIL, "the reply was: {refusal}");
+            return None;
+        }
+        Some(refusal)
+    });
+
+    assert_like(refusal, "ERR outcome unknown…");
 }
 
 /// A node without a majority cannot tell whether the others have crashed, or have moved on without
