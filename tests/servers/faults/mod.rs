@@ -1,6 +1,23 @@
 //! What clients observe while nodes are killed, paused and partitioned, in both modes.
+//!
+//! - A single node and a Raft cluster are linearizable, and eventual mode is not: `histories.rs`.
+//! - Raft stays linearizable through faults of every kind, and recovers soon: `outages.rs`.
+//! - The writes of a pipeline keep their order when the leader changes: `pipelines.rs`.
+//! - Transactions and increments are atomic, and never applied twice: `transactions.rs`.
+//! - In eventual mode, all nodes have the same data once the faults end: `convergence.rs`.
+//! - An error never denies a change, and no restart undoes a reply: `true_replies/`.
+//! - The demo's way of cutting a link stops traffic in both directions: `silent_cuts.rs`.
+//!
+//! Most of these tests stage no exact scenario. They run concurrent clients, record the replies,
+//! and check afterwards that the replies are consistent with the guarantee. `injection.rs` has the
+//! faults, and `workload.rs` has the clients whose histories are checked for linearizability.
 
+mod convergence;
 mod histories;
+mod injection;
 mod outages;
+mod pipelines;
 mod silent_cuts;
+mod transactions;
 mod true_replies;
+mod workload;

@@ -1,278 +1,170 @@
-//! Fault injection: nodes under load are killed, paused and partitioned. With `--raft`, the history
-//! must be linearizable. Without it, all nodes must converge.
+//! A Raft cluster under load stays linearizable through faults of every kind. It keeps serving
+//! while a majority is healthy, and all nodes serve again soon after the faults end.
 //!
 //! If the test has the privileges, each node runs on its own machine in a virtual network
-//! ([`common::network`]). A partition then takes the machine's link down, so packets vanish and
-//! connections hang. Otherwise the test uses `PARTITION`. A failure prints its seed, and `SEED=n`
-//! repeats the same choices, though not with the same timing.
+//! ([`crate::common::network`]). A partition then takes the machine's link down, so packets vanish
+//! and connections hang. Otherwise the test uses `PARTITION`. A failure prints its seed, and
+//! `SEED=n` repeats the same choices, though not with the same timing.
 
-use super::histories::{KEYS, check, drive, wait_for_puts};
-use crate::common::*;
+use std::time::{Duration, Instant};
+
+use kvstore::client::Client;
+use kvstore::random::Random;
+
+use super::injection::{Fault, Outage};
+use super::workload::{ALL_KEYS, assert_linearizable, record_history, wait_for_puts};
+use crate::common::{
+    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, own_keys, pick, seed_or,
+    wait_for_text,
+};
 use crate::linearizability::{Operation, Recorder};
-use Fault::*;
-use network::Network;
 
-/// Longest time until the next acknowledged write after the last fault was healed.
-const PROGRESS_MAX: Duration = Duration::from_secs(5);
+/// How long a cluster may need to accept writes again, once it has a healthy majority.
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What is done to a node for a moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// `kill -9`, then a start.
-    Kill,
-    /// `SIGSTOP`, then `SIGCONT`.
-    Pause,
-    /// It reaches no other node, and none reaches it.
-    Cut,
-    /// It is removed from the cluster, and a new node joins in its place.
-    Replace,
-    /// It is killed, and when it returns the others have dropped the entries that it lacks.
-    Away,
-    /// What it sends to other nodes is lost.
-    Mute,
-    /// What other nodes send to it is lost.
-    Deaf,
-    /// Its disk takes nothing more.
-    FullDisk,
-}
-
-impl Fault {
-    /// Those that the test can do: the last three need a machine and a disk for each node.
-    fn possible(cluster: &RaftCluster) -> Vec<Fault> {
-        let mut faults = vec![Kill, Pause, Cut, Replace, Away];
-        faults.extend(cluster[0].machine.iter().flat_map(|_| [Mute, Deaf]));
-        faults.extend(cluster.nodes.iter().all(|node| node.tmpfs.is_some()).then_some(FullDisk));
-        faults
-    }
-
-    /// Begins at a node of either kind of cluster, or ends.
-    fn set(self, node: &mut Node, is_on: bool) {
-        match self {
-            Kill | Away | Replace if is_on => node.kill(),
-            Kill | Away | Replace => node.restart(),
-            Pause => node.set_paused(is_on),
-            Cut => node.set_partitioned(is_on),
-            Mute | Deaf => {
-                let (network, victim) = node.machine.as_ref().expect("a machine");
-                for other in (0..network.machine_count()).filter(|other| other != victim) {
-                    let (from, to) = if self == Mute { (*victim, other) } else { (other, *victim) };
-                    network.set_one_way_cut(from, to, is_on);
-                }
-            }
-            FullDisk => node.tmpfs.as_ref().expect("a disk").set_full(is_on),
-        }
-    }
-}
-
-/// Faults that nodes with `--raft` have at the same time.
-#[derive(Debug)]
-pub struct Outage {
-    faults: Vec<(Fault, usize)>,
-    lasting: Duration,
-}
-
-impl Outage {
-    pub fn of(fault: Fault, victim: usize, lasting_ms: u64) -> Outage {
-        Outage { faults: vec![(fault, victim)], lasting: Duration::from_millis(lasting_ms) }
-    }
-
-    /// Begins, lasts, and ends.
-    pub fn happen(&self, cluster: &mut RaftCluster) {
-        for &(fault, victim) in &self.faults {
-            if fault == Replace {
-                remove(cluster, victim);
-                continue;
-            }
-            fault.set(&mut cluster[victim], true);
-            if fault == Away {
-                // More than nodes keep in memory, and than a log may have without a compaction.
-                let value = "v".repeat(MIB);
-                (0..70).for_each(|number| cluster.put(&format!("long{}", number % 5), &value));
-            }
-        }
-        thread::sleep(self.lasting);
-        for &(fault, victim) in &self.faults {
-            fault.set(&mut cluster[victim], false);
-            if fault == Replace {
-                cluster.wait_for_voters(cluster.nodes.len());
-            }
-        }
-    }
-}
-
-/// Removes a node with all that it has. At its next start, it joins the others as a new node.
-fn remove(cluster: &mut RaftCluster, victim: usize) {
-    let address = cluster[victim].address();
-    wait_until("it is removed", || {
-        // After an unknown outcome, the next reply shows what happened.
-        let reply = cluster.query(&format!("PEER FORGET {address}"));
-        reply == "OK" || reply.contains("no member is")
-    });
-    cluster[victim].kill();
-    cluster[victim].wipe();
-    cluster[victim].seeds = cluster.running().map(Node::address).collect();
-}
-
-/// Clients at every node work through the outages that `next` chooses.
-fn survive(
-    nodes: usize,
-    options: &[&str],
-    seed: u64,
-    mut next: impl FnMut(&RaftCluster) -> Option<Outage>,
-) -> Recorder {
-    println!("SEED={seed}");
-    let mut cluster = RaftCluster::on_machines(nodes, &[&[FAULT_INJECTION], options].concat());
-    let addresses = cluster.addresses();
-    let recorder = drive(&addresses, &KEYS, seed, |recorder| {
-        wait_for_puts(recorder, 100);
-        while let Some(outage) = next(&cluster) {
-            println!("{outage:?}");
-            let before = recorder.acknowledged();
-            outage.happen(&mut cluster);
-            let healed = Instant::now();
-            let is_minor = outage.faults.len() * 2 < nodes && outage.lasting > PROGRESS_MAX;
-            assert!(!is_minor || recorder.acknowledged() > before, "a healthy majority stopped");
-            for address in &addresses {
-                let put = || Client::connect(address)?.put("progress", "made");
-                wait_for_text("Ok(())", || format!("{address}: {:?}", put()));
-            }
-            assert_within(PROGRESS_MAX.as_secs(), healed);
-        }
-    });
-    cluster.wait_until_converged();
-    assert!(cluster.nodes.iter().all(|node| own_keys(node) == own_keys(&cluster[0])));
-    check(&recorder, &cluster[cluster.leader()]);
-    cluster.nodes.iter_mut().for_each(Node::kill);
-    recorder
-}
-
+/// Every fault hits the leader, where it can do the most harm. For example, a paused leader wakes
+/// up after it has been replaced, and would serve stale reads if it trusted its own store.
 #[test]
 #[ignore = "takes long, as each fault lasts"]
 fn histories_are_linearizable_through_one_fault_of_each_kind_in_ci() {
-    let mut rounds = 0..;
-    let recorder = survive(3, &[FAST_ELECTIONS], 1, |cluster| {
-        Some(Outage::of(*Fault::possible(cluster).get(rounds.next()?)?, cluster.leader(), 700))
+    const SEED: u64 = 1;
+    // More than two election timeouts, so that the other nodes have time to replace the leader.
+    const FAULT_DURATION: Duration = Duration::from_millis(700);
+
+    let mut injected_count = 0;
+    let recorder = check_outages(3, &[FAST_ELECTIONS], SEED, |cluster| {
+        let fault = *Fault::available_in(cluster).get(injected_count)?;
+        injected_count += 1;
+        Some(Outage::new(fault, cluster.leader(), FAULT_DURATION))
     });
-    // The check can fail: a read of a value that was overwritten long before is noticed.
+
+    check_planted_stale_read_is_found(&recorder);
+}
+
+/// Some bugs need a combination that nobody would think of staging, such as a second crash during
+/// the recovery from the first. Random outages find those in time.
+#[test]
+#[ignore = "takes more than a minute; SEED chooses the faults"]
+fn histories_are_linearizable_through_one_minute_of_faults() {
+    check_one_minute_of_random_outages(seed_or(0));
+}
+
+#[test]
+#[ignore = "full size: ten minutes, on three and on five nodes"]
+fn histories_are_linearizable_through_ten_minutes_of_faults() {
+    for seed in 0..10 {
+        check_one_minute_of_random_outages(seed);
+    }
+}
+
+/// Runs clients at every node, through one outage after the other until `next_outage` returns
+/// `None`. Checks progress and linearizability, and returns the history.
+fn check_outages(
+    node_count: usize,
+    options: &[&str],
+    seed: u64,
+    mut next_outage: impl FnMut(&RaftCluster) -> Option<Outage>,
+) -> Recorder {
+    println!("SEED={seed}");
+    let mut cluster = RaftCluster::on_machines(node_count, &[&[FAULT_INJECTION], options].concat());
+    let addresses = cluster.addresses();
+
+    let recorder = record_history(&addresses, ALL_KEYS, seed, |recorder| {
+        wait_for_puts(recorder, 100);
+
+        while let Some(outage) = next_outage(&cluster) {
+            println!("{outage:?}");
+            let puts_before = recorder.acknowledged();
+            outage.run(&mut cluster);
+            let healed_at = Instant::now();
+
+            let had_healthy_majority = outage.faults.len() * 2 < node_count;
+            if had_healthy_majority && outage.duration > RECOVERY_TIME_MAX {
+                assert!(recorder.acknowledged() > puts_before, "a healthy majority did not serve");
+            }
+
+            for address in &addresses {
+                wait_until_writable(address);
+            }
+            assert_within(RECOVERY_TIME_MAX.as_secs(), healed_at);
+        }
+    });
+
+    cluster.wait_until_converged();
+    for node in &cluster.nodes {
+        assert_eq!(own_keys(node), own_keys(&cluster[0]), "the number of keys differs");
+    }
+    assert_linearizable(&recorder, &cluster[cluster.leader()]);
+
+    // `kill` panics if a node has exited by itself.
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    recorder
+}
+
+/// Waits until the node at `address` acknowledges a write. A timeout shows the last error.
+fn wait_until_writable(address: &str) {
+    wait_for_text("Ok(())", || {
+        let result = Client::connect(address).and_then(|mut client| client.put("progress", "made"));
+        format!("{address}: {result:?}")
+    });
+}
+
+/// Shows that the checker would have noticed a violation in this very history: makes the last read
+/// of a key return the value of its first put, which was overwritten long before.
+fn check_planted_stale_read_is_found(recorder: &Recorder) {
     let mut history = recorder.history();
-    let events = history.keys.values_mut().next().expect("a key");
-    let first = events.iter().find_map(|event| match event.operation {
-        Operation::Put(value) => event.end().map(|_| value),
+    let events = history.keys.values_mut().next().expect("the history has a key");
+
+    let first_value = events.iter().find_map(|event| match event.operation {
+        Operation::Put(value) if event.end().is_some() => Some(value),
         _ => None,
     });
     let reads = events.iter_mut().filter(|event| matches!(event.operation, Operation::Get(_)));
-    reads.max_by_key(|event| event.start).expect("a read").operation = Operation::Get(first);
-    assert!(history.check().is_err(), "a stale read is found");
+    let last_read = reads.max_by_key(|event| event.start).expect("the key was read");
+    last_read.operation = Operation::Get(first_value);
+
+    assert!(history.check().is_err(), "the checker has missed a stale read");
 }
 
-/// A minute of faults on three nodes or, with an odd seed, on five: several at a time, also at more
-/// nodes than the cluster can lose.
-fn bad_minute(seed: u64) {
-    let nodes = if seed.is_multiple_of(2) { 3 } else { 5 };
-    let (started_at, mut random) = (Instant::now(), Random(seed));
-    let mut below = |end: usize| random.below(end as u64) as usize;
-    survive(nodes, &[], seed, |cluster| {
-        // The leader is first in half of the rounds.
-        let first = if below(2) == 0 { cluster.leader() } else { below(nodes) };
-        let (victims, possible) = (first..=first + below(nodes / 2 + 1), Fault::possible(cluster));
-        let mut faults =
-            Vec::from_iter(victims.map(|at| (possible[below(possible.len())], at % nodes)));
-        // These need a majority that answers.
-        if let Some(alone) = faults.iter().find(|(fault, _)| matches!(fault, Replace | Away)) {
-            faults = vec![*alone];
-        }
-        let longest_ms = if below(4) == 0 { 10_000 } else { 2_000 };
-        let lasting = Duration::from_millis(100 + below(longest_ms) as u64);
-        (started_at.elapsed() < Duration::from_secs(60)).then_some(Outage { faults, lasting })
+/// Runs [`check_outages`] for a minute, on three nodes if `seed` is even, and otherwise on five.
+fn check_one_minute_of_random_outages(seed: u64) {
+    let node_count = if seed.is_multiple_of(2) { 3 } else { 5 };
+    let mut random = Random(seed);
+    let deadline = Instant::now() + Duration::from_secs(60);
+
+    check_outages(node_count, &[], seed, |cluster| {
+        let outage = choose_outage(cluster, &mut random);
+        (Instant::now() < deadline).then_some(outage)
     });
 }
 
-test_cases! {
-    #[ignore = "takes more than a minute; SEED chooses the faults"]
-    histories_are_linearizable_through_one_minute_of_faults => bad_minute(seed_or(0));
-    #[ignore = "full size: ten minutes, on three and on five nodes"]
-    histories_are_linearizable_through_ten_minutes_of_faults => (0..10).for_each(bad_minute);
-}
+/// Chooses faults for one or more nodes. The victims may be a majority, which the cluster cannot
+/// serve without, but has to recover from.
+fn choose_outage(cluster: &RaftCluster, random: &mut Random) -> Outage {
+    const DURATION_MIN_MS: u64 = 100;
+    const SHORT_OUTAGE_MS: u64 = 2_000;
+    const LONG_OUTAGE_MS: u64 = 10_000;
 
-/// How many keys are written without `--raft`.
-const WRITTEN_KEYS: u64 = 500;
+    let node_count = cluster.nodes.len();
+    let majority = node_count / 2 + 1;
+    let first_victim =
+        if random.one_in(2) { cluster.leader() } else { random.below(node_count as u64) as usize };
+    let victim_count = 1 + random.below(majority as u64) as usize;
 
-/// Writes and deletes at a node, whatever happens to it. Returns how many were acknowledged.
-fn write_at_random(address: &str, mut random: Random, goes_on: &dyn Fn() -> bool) -> u64 {
-    let mut client = poll("it serves", || Client::connect(address).ok());
-    let mut acknowledged = 0;
-    while goes_on() {
-        let key = format!("key{}", random.below(WRITTEN_KEYS));
-        let result = match random.below(5) {
-            0 => client.delete(&key),
-            _ => client.put(&key, format!("{address} {}", random.below(1 << 30))),
-        };
-        acknowledged += u64::from(result.is_ok());
-        thread::sleep(Duration::from_millis(if result.is_ok() { 1 } else { 20 }));
+    let available_faults = Fault::available_in(cluster);
+    let mut faults = Vec::new();
+    for victim in first_victim..first_victim + victim_count {
+        faults.push((pick(random, &available_faults), victim % node_count));
     }
-    acknowledged
-}
 
-/// Faults that overlap, for so many seconds. A pause lasts `longest_ms`, and the others less.
-fn inject_faults(nodes: &mut [Node], mut random: Random, seconds: u64, longest_ms: u64) {
-    let (started_at, mut begun) = (Instant::now(), 0);
-    let mut in_flight: Vec<(usize, Fault, Instant)> = Vec::new();
-    // At least one of each kind, however slow the machine is.
-    while started_at.elapsed().as_secs() < seconds || begun < 3 {
-        for (index, fault, _) in in_flight.extract_if(.., |(.., end)| *end <= Instant::now()) {
-            fault.set(&mut nodes[index], false);
-        }
-        let index = random.below(3) as usize;
-        let fault = [Kill, Pause, Cut][if begun < 3 { begun } else { random.below(3) as usize }];
-        // A process is killed or paused, not both. The kernel can cut it off besides.
-        let fits = |other| nodes[index].machine.is_some() && (other == Cut) != (fault == Cut);
-        if in_flight.iter().all(|(at, other, _)| *at != index || fits(*other)) && random.one_in(4) {
-            let shorter_ms = random.below(longest_ms * 2 / 3) + 50;
-            let ms = if fault == Pause { longest_ms } else { shorter_ms };
-            println!("{:.1?}: {fault:?} node {index} for {ms} ms", started_at.elapsed());
-            fault.set(&mut nodes[index], true);
-            begun += 1;
-            in_flight.push((index, fault, Instant::now() + Duration::from_millis(ms)));
-        }
-        thread::sleep(Duration::from_millis(100));
+    // A fault that needs a working majority must be the only one.
+    if let Some(&only_fault) = faults.iter().find(|(fault, _)| fault.needs_majority()) {
+        faults = vec![only_fault];
     }
-    in_flight.into_iter().for_each(|(index, fault, _)| fault.set(&mut nodes[index], false));
-}
 
-/// Three nodes without `--raft`, the last with its data on disk, have the same data in the end.
-fn converge(seconds: u64, longest_ms: u64) {
-    let seed = seed_or(kvstore::random::random_id() >> 32);
-    println!("SEED={seed}");
-    let (network, kinds) =
-        (Network::create(3).map(Arc::new), [Node::memory, Node::memory, Node::disk]);
-    let mut nodes =
-        [0, 1, 2].map(|at| kinds[at]().with(&[FAULT_INJECTION]).on_machine(&network, at));
-    let addresses = nodes.each_ref().map(Node::address);
-    let client_addresses = nodes.each_ref().map(Node::client_address);
-    for node in &mut nodes {
-        node.seeds = addresses.iter().filter(|it| **it != node.address()).cloned().collect();
-        node.restart();
-    }
-    let acknowledged = under_load(
-        3,
-        |index, goes_on| {
-            write_at_random(&client_addresses[index], Random(seed + index as u64), goes_on)
-        },
-        || inject_faults(&mut nodes, Random(seed), seconds, longest_ms),
-    );
-    let keys: String = (0..WRITTEN_KEYS).map(|number| format!(" key{number}")).collect();
-    let healed = Instant::now();
-    wait_until("all nodes have the same values", || {
-        let [first, second, third] = nodes.each_ref().map(|it| query(it, &format!("MGET{keys}")));
-        first == second && second == third
-    });
-    assert_within(5, healed);
-    // A load that got nowhere would prove nothing. On a busy machine, it gets less far.
-    assert!(acknowledged.iter().all(|count| *count > seconds), "{acknowledged:?}");
-}
-
-test_cases! {
-    three_nodes_converge_after_kills_pauses_and_partitions => converge(4, 1_000);
-    #[ignore = "takes more than a minute"]
-    three_nodes_converge_after_one_minute_of_faults => converge(60, 10_000);
+    let spread_ms = if random.one_in(4) { LONG_OUTAGE_MS } else { SHORT_OUTAGE_MS };
+    let duration = Duration::from_millis(DURATION_MIN_MS + random.below(spread_ms));
+    Outage { faults, duration }
 }

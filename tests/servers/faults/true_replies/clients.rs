@@ -1,8 +1,18 @@
 //! The clients, which send random requests and enter the replies in the ledger.
 
+use std::io::{ErrorKind, Write};
+use std::net::TcpStream;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+
+use kvstore::random::Random;
+
 use super::commands::{BYSTANDERS, CONNECTION_CHANGES, ConnectionChange, READS};
 use super::ledger::{KEY_COUNT, Key, Ledger, Outcome};
-use crate::common::*;
+use crate::common::{
+    RawConnection, WAIT_TIMEOUT, encode_pipeline, http, is_like, pick, wait_until,
+};
 
 const CLIENTS_PER_ROLE: usize = 3;
 const PIPELINE_STEPS_MAX: u64 = 8;
@@ -292,7 +302,7 @@ fn read_last_reply(connection: &mut RawConnection, requests: &str) -> Option<Str
 fn has_reply(connection: &RawConnection) -> bool {
     loop {
         match connection.stream.peek(&mut [0]) {
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
             result => return result.is_ok_and(|len| len > 0),
         }
     }

@@ -4,9 +4,12 @@
 //! makes the check independent of the order of requests, and of what exactly each command does.
 
 use std::collections::HashMap;
+use std::sync::Mutex;
+
+use kvstore::random::Random;
 
 use super::commands::{CREATES, DELETES, FLUSH_DATABASE, INITIAL_SET, READS, UPDATES};
-use crate::common::*;
+use crate::common::{RawConnection, Server, encode_pipeline, pick, poll};
 
 pub const KEY_COUNT: usize = 600;
 

@@ -12,10 +12,12 @@ mod clients;
 mod commands;
 mod ledger;
 
+use kvstore::random::Random;
+
 use self::clients::Workload;
 use self::commands::FLUSH_DATABASE;
 use self::ledger::{Ledger, Outcome};
-use crate::common::*;
+use crate::common::{FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, Server, Tmpfs, seed_or};
 
 /// On a disk this small, the log reserves no room for a snapshot. So a node cannot recover before
 /// the test has crashed it, which would hide a reply that came too early.
@@ -31,11 +33,15 @@ enum Fault {
     KilledLeader,
 }
 
+/// Client A's `DEL` is in the store when the log fails. If client B were told that the key is
+/// missing, the restart would bring back a key that B has seen deleted.
 #[test]
 fn replies_are_true_when_the_disk_fills_up() {
     run_round(Fault::FullDisk, seed_or(1));
 }
 
+/// The leader has sent an `INCR` to a follower when it is cut off. The next leader may commit that
+/// entry, so an error that said `not stored` would make a client that retries count twice.
 #[test]
 fn replies_are_true_when_the_leader_is_cut_off() {
     run_round(Fault::PartitionedLeader, seed_or(1));
