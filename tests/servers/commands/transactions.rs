@@ -1,6 +1,6 @@
 //! With `--raft` and on a single node, a transaction takes effect completely or not at all. Its
 //! replies match a real Redis, and the default pipelines of client libraries work.
-//! `faults::transactions` tests them while nodes are killed.
+//! `faults::transactions` tests transactions while nodes are killed.
 
 use std::path::Path;
 
