@@ -8,34 +8,19 @@ use std::time::{Duration, Instant};
 
 use super::fake_peer::{REFUSED_FOR_CLOCK_SKEW, merge_from_the_future};
 use crate::common::{
-    MIB, Node, RawConnection, Tmpfs, assert_has, assert_ok, put_keys, query, replicate,
-    replication_number, serve_in_process, start_linked, wait_for_peer_row, wait_for_peer_state,
-    wait_for_reply, wait_for_value, wait_until, wait_until_ready,
+    MIB, Node, RawConnection, Tmpfs, assert_has, assert_ok, measure_with_retries, put_keys, query,
+    replicate, replication_number, serve_in_process, start_linked, wait_for_peer_row,
+    wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value, wait_until,
+    wait_until_ready,
 };
 
 /// A's batch needs four seconds to reach B, and A's timeout is two seconds. If the timeout covered
-/// the whole exchange, and not only the time without progress, A would take B for dead.
+/// the whole exchange, and not only the time without progress, A would take B for dead. The data
+/// would still arrive, because A redials and sends smaller batches, so count the broken links.
 #[test]
-fn a_batch_that_takes_longer_than_the_reply_timeout_arrives() {
-    const KEYS: usize = 400;
-    const VALUE_BYTES: usize = 1_000;
-    const BYTES_PER_SECOND_TO_B: u64 = 100_000;
-
-    let (b, proxy_port) = Node::disk().behind_slow_proxy(BYTES_PER_SECOND_TO_B);
-    let b = b.start();
-    wait_until_ready(&b);
-    // A runs in this process, because only the library can set the timeout.
-    let port_of_a = serve_in_process(|configuration| {
-        configuration.replication.seeds = vec![format!("localhost:{proxy_port}")];
-        configuration.limits.link_reply_timeout = Duration::from_secs(2);
-    });
-
-    let value = "v".repeat(VALUE_BYTES);
-    let pairs: String = (0..KEYS).map(|key| format!(" key{key} {value}")).collect();
-    RawConnection::connect(port_of_a).check(&format!("MSET{pairs}; SET late v -> +OK; +OK"));
-
-    wait_for_value(&b, "late", Some("v"));
-    wait_for_reply(&b, "DBSIZE", KEYS + 1);
+fn a_batch_that_takes_longer_than_the_reply_timeout_does_not_break_the_link() {
+    // A busy machine can stall B for long enough to cause a real timeout.
+    measure_with_retries("broken links", count_links_broken_by_slow_batch, |count| *count == 0);
 }
 
 /// B loses its data directory, so A has two links to one address: one for the new B, and one that
@@ -168,6 +153,34 @@ fn deletes_at_one_full_node_free_memory_on_all_in_ci() {
         wait_for_reply(node, &format!("SET another {value}"), "OK");
         wait_for_reply(node, "GET new", &value);
     }
+}
+
+/// Starts A and B, and replicates a large batch from A to B through a slow proxy. Waits until B has
+/// all of it, and returns how often A's link has lost its connection.
+fn count_links_broken_by_slow_batch() -> u64 {
+    const KEYS: usize = 400;
+    const VALUE_BYTES: usize = 1_000;
+    const BYTES_PER_SECOND_TO_B: u64 = 100_000;
+
+    let (b, proxy_port) = Node::disk().behind_slow_proxy(BYTES_PER_SECOND_TO_B);
+    let b = b.start();
+    wait_until_ready(&b);
+    // A runs in this process, because only the library can set the timeout.
+    let port_of_a = serve_in_process(|configuration| {
+        configuration.replication.seeds = vec![format!("localhost:{proxy_port}")];
+        configuration.limits.link_reply_timeout = Duration::from_secs(2);
+    });
+    let mut connection = RawConnection::connect(port_of_a);
+    // Only a link that was live counts as broken.
+    wait_for_text("state=live", || connection.query("PEERS"));
+
+    let value = "v".repeat(VALUE_BYTES);
+    let pairs: String = (0..KEYS).map(|key| format!(" key{key} {value}")).collect();
+    connection.check(&format!("MSET{pairs}; SET late v -> +OK; +OK"));
+
+    wait_for_value(&b, "late", Some("v"));
+    wait_for_reply(&b, "DBSIZE", KEYS + 1);
+    connection.info_number("replication links_broken")
 }
 
 /// Starts two linked nodes, makes the disks of both fail, and waits until each refuses the other.
