@@ -182,6 +182,10 @@ fn a_reconnect_restores_the_database_and_the_protocol_version() -> Result<()> {
 
     let list = client.request_checked(&[b"CLIENT", b"LIST"])?.value().expect("the reply is text");
     assert_like(String::from_utf8_lossy(&list), "id=… db=3…");
+
+    // Without arguments, `HELLO` reports the protocol version and does not change it.
+    let hello = client.request_checked(&[b"HELLO"])?;
+    assert_like(format_reply(hello), "…\nproto\n3\n…");
     Ok(())
 }
 
