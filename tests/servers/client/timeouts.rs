@@ -44,8 +44,10 @@ fn a_read_moves_on_from_silent_servers() -> Result<()> {
 #[test]
 fn a_write_to_a_silent_server_is_not_repeated_but_later_requests_move_on() -> Result<()> {
     let server = Server::start(&[]);
-    let mut client = connect_behind_two_silent_mocks(&server)?;
-    let silent = client.address().to_string();
+    let silent = start_silent_mock();
+    let also_silent = start_silent_mock();
+    let mut client =
+        connect_to_addresses(&[&silent, &also_silent, &server.address()], None, TIMEOUT)?;
 
     let error = client.put("k", "first").unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown(_)), "{error:?}");
