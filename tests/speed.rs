@@ -29,6 +29,7 @@ const SAMPLE_COUNT: usize = 11;
 fn the_bench_agrees_with_redis_benchmark() {
     require!(have("redis-benchmark", "redis-tools"));
     const RATIO_MIN: f64 = 0.5;
+    let _alone = lock_measurements();
     let server = Server::start(&[]);
 
     // Keys are chosen at random, so it takes several writes per key to create nearly all of them.
