@@ -293,8 +293,8 @@ fn measure_relative_throughputs() -> [f64; 2] {
     let mut ratios_if_down = Vec::new();
     let mut ratios_if_silent = Vec::new();
     for round in 0..ROUNDS {
-        // The nodes take short turns, and their order rotates after each has had one. Other load
-        // on the machine therefore slows all of them alike.
+        // The nodes take short turns in a changing order, so that other load on the machine slows
+        // all of them alike.
         let mut throughputs = [0.0; 3];
         for turn in 0..TURNS_PER_ROUND {
             let rotation = round + turn / nodes.len();

@@ -174,7 +174,7 @@ fn a_reconnect_restores_the_database_and_the_protocol_version() -> Result<()> {
     client.request_checked(&[b"HELLO", b"3"])?;
     client.request_checked(&[b"SELECT", b"3"])?;
 
-    // The one connection that remains is the one that asks.
+    // The count includes the connection that asks for it.
     wait_until("the client's connection times out", || {
         server.connect().info_number("connected_clients") == 1
     });
@@ -235,8 +235,9 @@ fn a_script_fails_over_if_the_server_itself_refuses_it() -> Result<()> {
     Ok(())
 }
 
-/// A script can write and then return any error. The server's own error has other words here, so
-/// the first one may have come from the script.
+/// A script can write and then return an error that looks like a refusal. So the client sends a
+/// harmless request, and fails over only if that gets the same error. Here the two errors differ,
+/// so the script may have run.
 #[test]
 fn a_script_is_not_repeated_if_its_server_goes_down_just_after_it() -> Result<()> {
     let (server, mut connection) = start_and_connect(&[]);
@@ -264,7 +265,8 @@ fn a_script_is_not_repeated_if_it_returns_a_copy_of_a_refusal() -> Result<()> {
     Ok(())
 }
 
-/// The client relies on this promise to tell the node's refusal from an error of the script.
+/// The store never lets a script end a `CLUSTERDOWN` error with `(nothing was changed)`. So those
+/// words tell the client that it may send the script to another node.
 #[test]
 fn a_node_without_a_cluster_promises_that_a_script_has_changed_nothing() -> Result<()> {
     let silent_peer = start_silent_mock();

@@ -24,8 +24,8 @@ const STOPS: [Stop; 4] =
 fn the_terminal_is_restored_however_the_client_ends() {
     let fixture = PromptFixture::new();
 
-    // The script prints the terminal's settings first and last, and survives Ctrl-C. Its second
-    // line of output is the id of the inner shell, which the client inherits.
+    // The script survives Ctrl-C, and prints the terminal's settings before and after the client
+    // runs. Its second line of output is the client's process id, because `exec` keeps the id.
     let client = shell_quote(format!("echo $$; exec {}", fixture.client_command()));
     let script = format!("trap : INT; stty -g; sh -c {client}; echo ended; stty -g");
 

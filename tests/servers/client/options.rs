@@ -93,7 +93,7 @@ fn an_option_that_does_not_fit_the_command_is_a_usage_error() {
     }
 }
 
-/// The keys are found with a glob pattern, in which an unescaped prefix would match too much.
+/// The client finds the keys with a glob pattern, in which `*` and `[` have a special meaning.
 #[test]
 fn a_prefix_is_plain_bytes_and_only_its_keys_are_deleted() {
     let (server, mut connection) = start_and_connect(&[]);
@@ -101,7 +101,7 @@ fn a_prefix_is_plain_bytes_and_only_its_keys_are_deleted() {
     for number in 0..250 {
         connection.set(format!("{glob_prefix}{number}"), "v");
     }
-    // This does not fit into a pattern.
+    // A prefix of this length does not fit into a glob pattern, which has at most 1,024 bytes.
     let long = "x".repeat(2_000);
     for key in ["ab1 0", "a*", &format!("{long}1"), &format!("{long}2")] {
         connection.set(key, "v");

@@ -158,7 +158,7 @@ fn commands_around_a_backup_are_executed_in_order() {
     pipe(&server, format!("SELECT 3\n{backup}")).expect(0, "…", "…");
     connection.check("GET price; SELECT 3; GET price -> 'older'; +OK; 'old'");
 
-    // None of these lines may be ignored as log output, or let the script succeed.
+    // Each of these lines must make the script fail, instead of being skipped as log output.
     for unusable in ["FLUSHAL", "MULTI", "QUIT", "Lpush list a b", "SELECT_DB 3"] {
         pipe(&server, format!("{unusable}\n{backup}")).expect(1, "…", "…");
     }
@@ -181,8 +181,8 @@ fn the_databases_of_a_backup_do_not_leak_into_the_script() {
     connection.check("GET k; SELECT 0; GET k -> 'three'; +OK; 'zero'");
 }
 
-/// In `cargo run -- export 2>&1 | kvstore client`, the messages of Cargo come first. They are
-/// forgiven only if a backup follows.
+/// In `cargo run -- export 2>&1 | kvstore client`, the messages of Cargo come first. They make
+/// the script fail unless a backup follows.
 #[test]
 fn log_output_may_arrive_long_before_its_backup() {
     let server = Server::start(&[]);
@@ -191,7 +191,8 @@ fn log_output_may_arrive_long_before_its_backup() {
         let mut client = spawn(&mut client_command(&server, ""));
         let mut input = client.stdin.take().unwrap();
 
-        // The first byte of output shows that the client has judged the line on its own.
+        // Wait for output, which shows that the client has handled the line before the rest
+        // arrives.
         input.write_all(b"   Compiling kvstore\n").unwrap();
         client.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 

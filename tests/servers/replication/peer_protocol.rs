@@ -77,7 +77,7 @@ fn without_a_password_no_client_makes_a_node_connect_to_other_machines() {
 /// node is trying to join without the password.
 #[test]
 fn a_hello_of_any_length_without_the_password_is_refused_and_counted() {
-    // One for each number of fields, to well beyond that limit.
+    // The HELLOs have 0 to 19 fields, so some are within that limit and some are beyond it.
     const HELLOS: usize = 20;
 
     let a = Server::with_password(PASSWORD, &[]);
@@ -91,7 +91,7 @@ fn a_hello_of_any_length_without_the_password_is_refused_and_counted() {
     a.connect().check(&format!("AUTH '{PASSWORD}'; INFO -> +OK; {info}"));
 }
 
-/// A durable node takes a few seconds to become ready, so these checks share one.
+/// These checks share one node, because a durable node takes a few seconds to become ready.
 #[test]
 fn peer_commands_need_a_current_handshake_and_valid_arguments() {
     // One digest of eight bytes for each of the 1,024 shards.

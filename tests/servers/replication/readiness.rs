@@ -150,7 +150,7 @@ fn a_node_is_not_ready_until_its_initial_sync_is_complete_in_ci() {
     const VALUE_BYTES: usize = 1_000;
     const BYTES_PER_SECOND_TO_B: u64 = 400_000;
     // A batch has about 1,010 keys. B receives batches from both A and C, and the newest from each
-    // may not be on its disk yet. With more keys than two batches have, some survive a crash.
+    // may not be on its disk yet. So once B has more than two batches, some keys survive a crash.
     const KEYS_OF_TWO_BATCHES: usize = 2_100;
 
     let mut a = Node::disk().start();
@@ -166,7 +166,7 @@ fn a_node_is_not_ready_until_its_initial_sync_is_complete_in_ci() {
     drop(c);
 
     // B crashes partway through, and restarts without the proxy while no peer is running.
-    wait_until("B has three batches", || own_keys(&b) > KEYS_OF_TWO_BATCHES);
+    wait_until("B has more than two batches", || own_keys(&b) > KEYS_OF_TWO_BATCHES);
     a.kill();
     b.options.clear();
     b.restart();

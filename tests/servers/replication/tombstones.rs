@@ -87,7 +87,8 @@ fn tombstones_are_collected_even_if_a_seed_never_starts() {
 
     let a = Node::memory().peer(free_port()).with(&["--tombstone-grace=1"]).start();
 
-    // A delete leaves a tombstone even if A has no value. A slow test may find them gone already.
+    // A delete leaves a tombstone even if A has no value. On a busy machine, the grace period may
+    // end before the test counts the tombstones, so include those that were dropped.
     assert_eq!(query(&a, "DEL w x y z"), "0");
     let kept = replication_number(&a, "tombstones");
     let dropped = replication_number(&a, "tombstones_dropped");
@@ -117,7 +118,7 @@ fn deletes_free_memory_on_every_node_in_ci() {
 }
 
 test_cases! {
-    /// Six seconds of writes take 6 MiB, so this fails if their tombstones are kept.
+    /// Six seconds of writes would not fit into 4 MiB if their tombstones were kept.
     #[ignore = "needs an optimized build"]
     a_cache_refuses_no_write_in_ci =>
         check_cache_refuses_no_write::<2>(4 * MIB, Duration::from_secs(6)),
