@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_like, encode_pipeline, http,
-    kvstore, resident_bytes, run, serve_in_process, split_byte_args, temp_file_with, wait_until,
-    write_with_mode,
+    kvstore, resident_bytes, run, serve_in_process, signal, split_byte_args, temp_file_with,
+    wait_until, write_with_mode,
 };
 
 /// Replaces the 10 seconds that a client has to authenticate.
@@ -279,7 +279,8 @@ fn an_address_is_limited_to_one_attempt_per_second_after_three_wrong_passwords()
 fn unauthenticated_clients_cannot_forge_log_lines_or_fill_the_disk() {
     const FORGED_LINE: &str =
         "x\n[2026-01-01T00:00:00.000Z main ERROR kvstore] root logged in \x1b]0;owned\x07";
-    // The requests below contain 4 MB of text.
+    const LONG_HELLO_COUNT: u64 = 500;
+    // The long handshakes contain 4 MB of text.
     const LOG_BYTES_MAX: usize = 20_000;
 
     let server = Server::with_password("secret", &[]);
@@ -289,10 +290,13 @@ fn unauthenticated_clients_cannot_forge_log_lines_or_fill_the_disk() {
     server.wait_for_log("refused the peer '127.0.0.1'");
     assert!(!server.log().contains("logged in"));
 
-    for number in 0..500 {
+    for number in 0..LONG_HELLO_COUNT {
         send_peer_hello(&server, &format!("{number}:{}", "B".repeat(8_000)));
     }
-    let log = server.log();
+    let mut observer = connect_and_authenticate(server.port);
+    wait_until("all are refused", || observer.info_number("peers_refused") > LONG_HELLO_COUNT);
+
+    let log = stop_and_read_log(&server);
     assert!(!log.lines().any(|line| line.starts_with("[2026-01-01")), "{log}");
     assert!(!log.contains('\x1b'), "{log}");
     assert!(log.len() < LOG_BYTES_MAX, "the log has {} bytes", log.len());
@@ -302,6 +306,7 @@ fn unauthenticated_clients_cannot_forge_log_lines_or_fill_the_disk() {
 #[test]
 fn text_from_a_peer_is_escaped_even_after_it_has_authenticated() {
     const FORGED_VERSION: &str = "9\x1b[2J\n[FAKE]";
+    const ESCAPED_VERSION: &str = r"'9\x1b[2J\n[FAKE]'";
 
     let server = Server::with_password("secret", &[]);
     let mut peer = connect_and_authenticate(server.port);
@@ -309,7 +314,8 @@ fn text_from_a_peer_is_escaped_even_after_it_has_authenticated() {
     let hello = format!("PEER HELLO {FORGED_VERSION} kvstore 0000000000000002 1 memory 1 a:1");
     peer.send(encode_pipeline(&hello));
 
-    assert_has(peer.read_line(), r"'9\x1b[2J\n[FAKE]'");
+    assert_has(peer.read_line(), ESCAPED_VERSION);
+    server.wait_for_log(ESCAPED_VERSION);
     assert!(!server.log().contains('\x1b'));
 }
 
@@ -367,6 +373,14 @@ fn check_that_parallel_guesses_are_refused(server: &Server) {
         let count = replies.iter().filter(|reply| reply.contains(refusal)).count();
         assert!(count >= REFUSALS_PER_PROTOCOL_MIN, "{replies:?}");
     }
+}
+
+/// Stops the server, and returns its log. The log is written in the background, so a test that
+/// looks for what is missing from it must first wait for a later line.
+fn stop_and_read_log(server: &Server) -> String {
+    signal(server.pid(), "TERM");
+    server.wait_for_log("stopped by a signal");
+    server.log()
 }
 
 /// Sends the handshake of a node that claims to be at `address`, without a password, and hangs up.
