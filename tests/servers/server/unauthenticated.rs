@@ -196,9 +196,13 @@ fn the_authentication_timeout_closes_a_connection_whatever_it_does() {
 /// `RESET` needs no password. If it restarted the timer, a client could stay connected for ever.
 #[test]
 fn reset_does_not_extend_the_authentication_timeout() {
-    let mut connection = RawConnection::connect(serve_with_password_timeout(SHORT_TIMEOUT));
+    let port = serve_with_password_timeout(SHORT_TIMEOUT);
 
-    repeat_until_closed(&mut connection, &encode_pipeline("RESET"));
+    let started_at = Instant::now();
+    repeat_until_closed(&mut RawConnection::connect(port), &encode_pipeline("RESET"));
+
+    let elapsed = started_at.elapsed();
+    assert!((SHORT_TIMEOUT..WAIT_TIMEOUT).contains(&elapsed), "closed after {elapsed:?}");
 }
 
 #[test]
