@@ -14,16 +14,12 @@ use super::requests::{
 };
 use crate::common::{
     FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT,
-    assert_like, assert_ok, assert_within, encode_pipeline, http, metric, query, replicate,
+    assert_like, assert_ok, assert_within, encode_pipeline, http, metric, poll, query, replicate,
     start_and_connect, start_in_memory, under_load, wait_for_reply, wait_until, wait_until_ready,
 };
 
 /// A wait that outlasts the test, so that the long poll can only end for another reason.
 const ENDLESS_SECONDS: u64 = 999;
-
-/// The time that a long poll gets to begin waiting, because no statistic shows when it has. If it
-/// begins later, it gets the same response.
-const HEAD_START: Duration = Duration::from_millis(100);
 
 #[test]
 fn every_change_wakes_the_long_polls_on_its_key() {
@@ -239,8 +235,7 @@ fn a_long_poll_frees_its_slot_when_the_client_disconnects() {
 fn a_long_poll_ends_when_the_node_stops() {
     let mut node = Node::memory().start();
     let mut reader = node.connect();
-    start_long_poll(&mut reader, NO_VALUE_ETAG, ENDLESS_SECONDS);
-    thread::sleep(HEAD_START);
+    start_long_polls_and_wait(&node, [&mut reader], NO_VALUE_ETAG, ENDLESS_SECONDS);
 
     node.stop();
 
@@ -260,10 +255,7 @@ fn a_stopping_follower_replies_to_all_long_polls() {
         let follower = cluster.follower();
         wait_until_ready(&cluster[follower]);
         let mut readers: [RawConnection; 5] = array::from_fn(|_| cluster[follower].connect());
-        for reader in &mut readers {
-            start_long_poll(reader, &etag, WAIT_TIMEOUT.as_secs());
-        }
-        thread::sleep(HEAD_START);
+        start_long_polls_and_wait(&cluster[follower], &mut readers, &etag, WAIT_TIMEOUT.as_secs());
 
         cluster[follower].stop();
 
@@ -278,9 +270,31 @@ fn a_stopping_follower_replies_to_all_long_polls() {
 /// Opens a connection with a long poll that waits for the key to differ from `etag`.
 fn start_waiting(server: &Server, etag: &str) -> RawConnection {
     let mut reader = server.connect();
-    start_long_poll(&mut reader, etag, WAIT_TIMEOUT.as_secs());
-    thread::sleep(HEAD_START);
+    start_long_polls_and_wait(server, [&mut reader], etag, WAIT_TIMEOUT.as_secs());
     reader
+}
+
+/// Starts a long poll on each connection, and returns when all of them wait for a change. A node
+/// counts a long poll's first read of the key just before it blocks, so no other client may read.
+fn start_long_polls_and_wait<'a>(
+    server: &Server,
+    readers: impl IntoIterator<Item = &'a mut RawConnection>,
+    etag: &str,
+    seconds: u64,
+) {
+    let mut expected_reads = count_reads(server);
+    for reader in readers {
+        start_long_poll(reader, etag, seconds);
+        expected_reads += 1;
+    }
+    wait_until("the long polls have begun", || count_reads(server) >= expected_reads);
+}
+
+/// Returns how often clients have read a key, whether or not it had a value.
+fn count_reads(server: &Server) -> u64 {
+    let hits = metric(server, "keyspace_hits_total");
+    let misses = metric(server, "keyspace_misses_total");
+    (hits + misses) as u64
 }
 
 /// Waits for the response to a long poll, and returns its status and its body.
@@ -295,15 +309,13 @@ fn assert_unchanged_and_closed(reader: &mut RawConnection) {
     assert_like(received, "HTTP/1.1 304 …Connection: close…");
 }
 
-/// Changes the key in each way that a client can, while a long poll waits.
+/// Changes the key in several ways while a long poll waits.
 fn check_every_change_wakes_a_long_poll(server: &Server) {
     for (before, change, expected) in [
         ("DELETE k", "SET k 1", "200 1"),
         ("SET k 1", "DELETE k", "404 no such key"),
         ("SET k 2", "FLUSHALL", "404 no such key"),
-        // Here the change is that the key expires.
-        ("SET k 3 PX 500", "PING", "404 no such key"),
-        ("DELETE k", "MULTI; SET k 4; EXEC", "200 4"),
+        ("DELETE k", "MULTI; SET k 3; EXEC", "200 3"),
     ] {
         assert_ok(server, before);
         let mut writer = server.connect();
@@ -313,6 +325,15 @@ fn check_every_change_wakes_a_long_poll(server: &Server) {
 
         assert_eq!(read_summary(&mut reader), expected, "{before}, then {change}");
     }
+
+    // Expiry is a change too. On a busy machine, a value may expire before its ETag has been read.
+    let etag = poll("the ETag of an expiring value is known", || {
+        assert_ok(server, "SET k 4 PX 500");
+        let etag = fetch_etag(server);
+        (etag != NO_VALUE_ETAG).then_some(etag)
+    });
+    let mut reader = start_waiting(server, &etag);
+    assert_eq!(read_summary(&mut reader), "404 no such key", "the value has expired");
 }
 
 /// Writes to each node in turn, with the ETag from the previous write as the condition, while a
