@@ -108,16 +108,6 @@ fn requests_after_quit_are_not_executed() {
 }
 
 #[test]
-fn shutdown_ends_the_process_with_code_0() {
-    let mut server = Server::start(&[]);
-
-    let replies = server.connect().send_and_read_to_end("PUT k v\nSHUTDOWN\n");
-
-    assert_eq!(replies, "OK\n", "only the PUT has a reply");
-    assert_eq!(server.exit_code(), Some(0));
-}
-
-#[test]
 fn an_invalid_line_gets_an_error_and_the_connection_stays_open() {
     const ERRORS: &str = "
         PUT k     -> PUT needs a key and a value: PUT <key> <value>

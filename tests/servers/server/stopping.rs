@@ -26,7 +26,8 @@ fn a_graceful_stop_after_a_pipeline_replies_to_it_and_replicates_it() {
 
     connection.send(puts + "SHUTDOWN\n");
 
-    assert_eq!(connection.read_to_end().len(), KEY_COUNT * "OK\n".len());
+    let replies = connection.read_to_end();
+    assert!(replies == b"OK\n".repeat(KEY_COUNT), "each PUT has a reply, and SHUTDOWN has none");
     assert_eq!(node.take().exit_code(), Some(0));
     wait_for_reply(&peer, "DBSIZE", KEY_COUNT);
 }
