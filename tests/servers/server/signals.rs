@@ -172,6 +172,25 @@ fn a_local_cluster_stops_cleanly_before_a_node_has_its_signal_handler() {
     assert_eq!(supervisor.0.wait().unwrap().code(), Some(0));
 }
 
+/// A terminal sends Ctrl-C to the supervisor's process group. Each node has a group of its own, so
+/// the supervisor must forward the signal.
+#[test]
+fn one_ctrl_c_stops_every_node_of_a_local_cluster_gracefully() {
+    let mut command = kvstore(format!("server {} --nodes 2", free_ports(2)));
+    kvstore::platform::isolate_from_terminal_signals(command.env_remove("RUST_LOG"));
+    let mut supervisor = ChildGuard(spawn(&mut command));
+    let mut lines = lines_of(supervisor.0.stdout.take());
+    lines.find(|line| line.starts_with("Server started on ports ")).expect("the nodes start");
+
+    let group = supervisor.0.id();
+    run(&mut command_from(format!("sh -c 'kill -s INT -- -{group}'")), "").success();
+
+    let log: Vec<String> = lines_of(supervisor.0.stderr.take()).collect();
+    let status = supervisor.0.wait().unwrap();
+    assert!(status.success(), "{log:#?}");
+    assert_eq!(log.iter().filter(|line| line.contains("stopped by")).count(), 2, "{log:#?}");
+}
+
 /// systemd signals every process of a service, and the supervisor forwards its own signal too.
 #[test]
 fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {

@@ -17,10 +17,7 @@ use std::net::TcpStream;
 use serde_json::json;
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
-use crate::common::{
-    ChildGuard, RawConnection, Server, command_from, free_ports, http, kvstore, lines_of, run,
-    run_client, signal, spawn, temp_file_with, wait_until,
-};
+use crate::common::{RawConnection, Server, http, run_client, signal, temp_file_with, wait_until};
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
 #[test]
@@ -181,27 +178,6 @@ fn the_demo_stops_even_a_paused_node_before_it_deletes_the_data_in_ci() {
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "{port} is still open");
     }
     assert_eq!(fs::read_dir(&demo.temp_dir).unwrap().count(), 0);
-}
-
-/// A terminal sends Ctrl-C to a whole process group. A node that also got the supervisor's signal
-/// would exit at once, instead of stopping gracefully.
-#[cfg(unix)]
-#[test]
-fn one_ctrl_c_stops_every_node_of_a_local_cluster_gracefully() {
-    let mut command = kvstore(format!("server {} --nodes 2", free_ports(2)));
-    kvstore::platform::isolate_from_terminal_signals(command.env_remove("RUST_LOG"));
-    let mut supervisor = ChildGuard(spawn(&mut command));
-    let mut lines = lines_of(supervisor.0.stdout.take());
-    let has_started = lines.any(|line| line.starts_with("Server started on ports "));
-    assert!(has_started);
-
-    let group = supervisor.0.id();
-    run(&mut command_from(format!("sh -c 'kill -s INT -- -{group}'")), "").success();
-
-    let log: Vec<String> = lines_of(supervisor.0.stderr.take()).collect();
-    let status = supervisor.0.wait().unwrap();
-    assert!(status.success(), "{log:#?}");
-    assert_eq!(log.iter().filter(|line| line.contains("stopped by")).count(), 2, "{log:#?}");
 }
 
 /// Any web site that the user visits can send requests to the demo's port.
