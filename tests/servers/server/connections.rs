@@ -18,7 +18,7 @@ use crate::common::{
     skip, start_and_connect, wait_until,
 };
 
-/// Monitoring requests are still served, or a full server would look dead.
+/// A full server still serves a monitoring request, because it would otherwise look dead.
 #[test]
 fn a_connection_beyond_the_limit_gets_one_reply_and_is_closed() {
     let server = Server::start(&["--max-connections", "3"]);

@@ -193,7 +193,8 @@ fn an_announced_resp_length_costs_no_memory() {
     let mut server = Server::start(&[]);
     let resident_before = resident_bytes(server.pid());
 
-    // Announce the largest number of arguments, and the largest value. One value also begins.
+    // Announce the largest number of arguments, and the largest value. The last client also sends
+    // the first byte of that value.
     let mut connections = Vec::new();
     for _ in 0..CONNECTION_COUNT {
         let mut connection = server.connect();
@@ -252,7 +253,7 @@ fn garbage_on_one_connection_never_harms_another() {
         let mut connection = server.connect();
         let _ = connection.stream.write_all(&bytes);
 
-        // Every other client waits for the server's replies. The rest hang up without reading.
+        // Half of the clients wait for the server's replies. The rest hang up without reading.
         if round % 2 == 0 {
             connection.shutdown_write();
             connection.read_to_end();

@@ -24,8 +24,8 @@ use crate::common::{
 const DISK_MIB: u32 = 1;
 
 /// Client A deletes `k`, and client B is told that `k` is missing. If the node then crashed before
-/// the delete is in its log, `k` would come back. Each of these requests shows that `k` is missing,
-/// or how many keys there are.
+/// the delete was in its log, `k` would come back. Each of these requests shows that `k` is
+/// missing, or how many keys there are.
 #[test]
 fn a_reply_that_reveals_a_delete_waits_until_it_is_durable() {
     const RESP_REQUESTS: &str = "GET k; MGET k; EXISTS k; STRLEN k; TYPE k; DEL k; UNLINK k; \

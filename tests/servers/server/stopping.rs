@@ -145,7 +145,7 @@ const ACKNOWLEDGED_WRITES_MIN: usize = 1_000;
 
 /// Stops a node while four clients write. Returns the keys whose writes were acknowledged.
 fn stop_under_load(node: &mut Node) -> Vec<String> {
-    // The latest writes are in the store before they are acknowledged.
+    // The margin allows for keys that are already in the store, but not acknowledged yet.
     const KEYS_BEFORE_STOP: usize = ACKNOWLEDGED_WRITES_MIN + 100;
 
     let address = node.client_address();

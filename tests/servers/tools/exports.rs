@@ -10,7 +10,8 @@ use crate::common::{
     start_and_connect, wait_until,
 };
 
-/// With separate reads, a write between them would pair the old value with the new expiry time.
+/// A separate request for each expiry time would be slow. A write between the two requests would
+/// also pair the old value with the new expiry time.
 #[test]
 fn an_export_reads_each_value_together_with_its_expiry() {
     const PERMANENT_KEY_COUNT: usize = 1_000;

@@ -19,8 +19,8 @@ use crate::common::{
 /// Some editors and shells put these bytes at the start of a UTF-8 file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// A mangled backup may restore only some keys, but never a wrong value, and never with exit code
-/// 0.
+/// A mangled backup never restores a wrong value. It may restore only some of the keys, but then
+/// the restore must fail.
 #[test]
 fn a_backup_restores_what_was_exported_or_is_refused() {
     let source = Server::start(&[]);

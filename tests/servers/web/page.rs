@@ -13,18 +13,18 @@ use crate::common::{MIB, RawConnection, Server, http, listen, put_all, start_and
 #[test]
 #[ignore = "drives a browser"]
 fn a_key_is_put_found_read_and_deleted_by_hand() {
-    let Some((browser, server, mut conn)) = open_page() else { return };
+    let Some((browser, server, mut connection)) = open_page() else { return };
     browser.wait_for_text("#state", "ready");
     assert_eq!(browser.text(".node b"), format!("localhost:{}", server.port));
 
     let key = "grüße/1 ?#%";
     let value = "Dylan\n & Söhne";
     browser.put(key, value);
-    conn.expect_value(key, value);
+    connection.expect_value(key, value);
 
     // A click on the key reads it again, and finds another client's change.
     browser.wait_for_text("#keys button", key);
-    conn.set(key, "changed");
+    connection.set(key, "changed");
     browser.select_first_key(key);
     browser.wait_for_value("changed");
 
@@ -35,10 +35,10 @@ fn a_key_is_put_found_read_and_deleted_by_hand() {
     browser.wait_for_value("changed");
 
     browser.press("#delete", "Deleted.");
-    conn.check("DBSIZE -> :0");
+    connection.check("DBSIZE -> :0");
     browser.click("#undo");
     browser.wait_for_value("changed");
-    conn.expect_value(key, "changed");
+    connection.expect_value(key, "changed");
 
     browser.press("#delete", "Deleted.");
     browser.wait_for_text("#key-range", "no keys");
@@ -70,17 +70,17 @@ fn keys_are_sorted_and_shown_in_pages() {
 #[test]
 #[ignore = "drives a browser"]
 fn stored_markup_is_shown_as_text_and_bytes_as_bytes() {
-    let Some((browser, _server, mut conn)) = open_page() else { return };
+    let Some((browser, _server, mut connection)) = open_page() else { return };
 
     let hostile = "<img src=x onerror=\"window.hacked=1\"><script>window.hacked=1</script>";
-    conn.set(hostile, hostile);
+    connection.set(hostile, hostile);
     browser.select_first_key(hostile);
     browser.wait_until("byId('value').value.startsWith('<img')");
     let injected = "window.hacked || document.querySelector('img, #keys script, #editor script')";
     assert_eq!(browser.eval(injected), Value::Null);
 
     // A key that is not text cannot be typed, but it can be selected from the list.
-    conn.set(b"\xff\xfe", b"\x00\xff");
+    connection.set(b"\xff\xfe", b"\x00\xff");
     browser.type_into("#prefix", "no such prefix");
     browser.wait_for_text("#key-range", "no keys");
     browser.run("byId('prefix').value = ''; byId('prefix').dispatchEvent(new Event('input'))");
@@ -95,7 +95,7 @@ fn stored_markup_is_shown_as_text_and_bytes_as_bytes() {
 #[test]
 #[ignore = "drives a browser"]
 fn a_value_that_cannot_be_displayed_exactly_is_not_editable() {
-    let Some((browser, _server, mut conn)) = open_page() else { return };
+    let Some((browser, _server, mut connection)) = open_page() else { return };
     for (key, value, reason) in [
         ("bytes", &b"\x00\xff"[..], "it is not text"),
         ("crlf", b"one\r\ntwo\r\n", "editing would change its line endings (CR)"),
@@ -104,7 +104,7 @@ fn a_value_that_cannot_be_displayed_exactly_is_not_editable() {
         ("nul", b"nul\0", "it contains invisible control characters"),
         ("long", &vec![b'x'; MIB + 1], "it is too long to show"),
     ] {
-        conn.set(key, value);
+        connection.set(key, value);
         browser.get(key);
         browser
             .wait_for_text("#read-only-notice", &format!("Not editable here: {reason}. Download"));
@@ -114,18 +114,18 @@ fn a_value_that_cannot_be_displayed_exactly_is_not_editable() {
         browser.run("byId('editor').requestSubmit()");
         browser.press_enter("#name");
         browser.run("byId('value').value = ''; byId('put').click()");
-        conn.expect_value(key, value);
+        connection.expect_value(key, value);
     }
 
     // Another key can be written, and so can this one after a delete.
     browser.put("other", "text with\nlines\n");
-    conn.expect_value("other", "text with\nlines\n");
+    connection.expect_value("other", "text with\nlines\n");
     browser.get("bytes");
     browser.wait_for_text("#read-only-notice", "Not editable here: it is not text. Download");
     browser.press("#delete", "Deleted.");
     browser.type_into("#value", "new");
     browser.press("#put", "Stored.");
-    conn.expect_value("bytes", "new");
+    connection.expect_value("bytes", "new");
     assert!(browser.console_errors().is_empty());
 }
 
@@ -133,42 +133,44 @@ fn a_value_that_cannot_be_displayed_exactly_is_not_editable() {
 #[test]
 #[ignore = "drives a browser"]
 fn a_stale_edit_does_not_silently_overwrite_a_newer_value() {
-    let Some((browser, server, mut conn)) = open_page() else { return };
-    conn.set("colour", "red");
+    let Some((browser, server, mut connection)) = open_page() else { return };
+    connection.set("colour", "red");
     browser.get("colour");
     browser.wait_for_value("red");
 
     // Until the user types, the form follows changes, deletes and expiry.
-    conn.set("colour", "blue");
+    connection.set("colour", "blue");
     browser.wait_for_value("blue");
-    conn.check("DEL colour -> :1");
+    connection.check("DEL colour -> :1");
     browser.wait_for_value("");
     http::check(server.port, "PUT /keys/colour?ttl=2 soon gone -> 204");
     browser.click("#get");
     browser.wait_for_value("soon gone");
     browser.wait_for_value("");
-    conn.set("colour", "blue");
+    connection.set("colour", "blue");
     browser.click("#get");
     browser.wait_for_value("blue");
 
     // After that, Put asks before it overwrites a change.
     browser.type_into("#value", "mine");
-    conn.set("colour", "green");
+    connection.set("colour", "green");
     browser.wait_for_text("#editor-message", "The key has changed since you read it.");
     browser.run("window.asked = 0; window.confirm = () => { window.asked += 1; return false; }");
     browser.click("#put");
     browser.wait_until("window.asked === 1");
-    conn.expect_value("colour", "green");
+    connection.expect_value("colour", "green");
 
     // No button discards the user's text without asking.
-    for (asked, button) in (2..).zip(["#new", "#get", "#delete", "#keys button"]) {
+    let mut question_count = 1;
+    for button in ["#new", "#get", "#delete", "#keys button"] {
         browser.click(button);
-        browser.wait_until(&format!("window.asked === {asked}"));
+        question_count += 1;
+        browser.wait_until(&format!("window.asked === {question_count}"));
         browser.wait_for_value("mine");
     }
     browser.run("window.confirm = () => true");
     browser.press("#put", "Stored.");
-    conn.expect_value("colour", "mine");
+    connection.expect_value("colour", "mine");
 
     // A write that has failed is not mistaken for another client's change.
     browser.run(
@@ -190,7 +192,7 @@ fn a_stale_edit_does_not_silently_overwrite_a_newer_value() {
 #[test]
 #[ignore = "drives a browser"]
 fn every_key_is_addressed_by_its_bytes() {
-    let Some((browser, _server, mut conn)) = open_page() else { return };
+    let Some((browser, _server, mut connection)) = open_page() else { return };
     for (key, shown) in [
         (&b"two\nlines"[..], "two\\nlines"),
         (b"two\r\nlines", "two\\r\\nlines"),
@@ -199,7 +201,7 @@ fn every_key_is_addressed_by_its_bytes() {
         (b" spaces ", " spaces "),
         ("admin\u{200b}\u{85}".as_bytes(), "admin\\u{200b}\\x85"),
     ] {
-        conn.set(key, "before");
+        connection.set(key, "before");
         browser.select_first_key(shown);
         browser.wait_for_value("before");
         assert_eq!(browser.eval("byId('name').value"), *shown);
@@ -215,21 +217,21 @@ fn every_key_is_addressed_by_its_bytes() {
 
         browser.type_into("#value", "after");
         browser.press("#put", "Stored.");
-        conn.check("DBSIZE -> :1");
-        conn.expect_value(key, "after");
+        connection.check("DBSIZE -> :1");
+        connection.expect_value(key, "after");
         browser.press("#delete", "Deleted.");
-        conn.check("DBSIZE -> :0");
+        connection.check("DBSIZE -> :0");
         // New makes the key's field editable again.
         browser.click("#new");
         browser.type_into("#name", "typed");
         browser.press("#put", "Stored.");
         browser.click("#new");
-        conn.check("DEL typed -> :1");
+        connection.check("DEL typed -> :1");
         browser.wait_for_text("#key-range", "no keys");
     }
 
     // A browser would resolve this key as part of the URL's path.
-    conn.set("..", "1");
+    connection.set("..", "1");
     browser.select_first_key("..");
     browser.wait_for_text(
         "#editor-message",
@@ -241,8 +243,8 @@ fn every_key_is_addressed_by_its_bytes() {
 #[test]
 #[ignore = "drives a browser"]
 fn selecting_a_key_of_dots_does_not_make_the_node_unreachable() {
-    let Some((browser, _server, mut conn)) = open_page() else { return };
-    conn.set("..", "1");
+    let Some((browser, _server, mut connection)) = open_page() else { return };
+    connection.set("..", "1");
     browser.select_first_key("..");
 
     // A browser would resolve `/records/%2E%2E` to `/`, which is not JSON and fails the poll.
@@ -255,8 +257,8 @@ fn selecting_a_key_of_dots_does_not_make_the_node_unreachable() {
 #[test]
 #[ignore = "drives a browser"]
 fn a_late_response_does_not_replace_the_key_being_shown() {
-    let Some((browser, _server, mut conn)) = open_page() else { return };
-    conn.check("MSET slow old fast new -> +OK");
+    let Some((browser, _server, mut connection)) = open_page() else { return };
+    connection.check("MSET slow old fast new -> +OK");
 
     // Hold back the response for one key until another key is shown.
     browser.run(
@@ -276,7 +278,7 @@ fn a_late_response_does_not_replace_the_key_being_shown() {
     assert_eq!(browser.eval("byId('value').value"), "new");
 
     browser.press("#put", "Stored.");
-    conn.check("MGET slow fast -> ['old', 'new']");
+    connection.check("MGET slow fast -> ['old', 'new']");
 }
 
 /// A page that requested absolute paths would miss the proxy's prefix.
@@ -310,9 +312,9 @@ fn the_page_works_with_a_password_in_its_address() {
 /// Returns a browser that shows the page of a new server, and a connection to that server.
 fn open_page() -> Option<(Browser, Server, RawConnection)> {
     let browser = Browser::start()?;
-    let (server, conn) = start_and_connect(&[]);
+    let (server, connection) = start_and_connect(&[]);
     browser.open(server.port);
-    Some((browser, server, conn))
+    Some((browser, server, connection))
 }
 
 /// Passes one request on to the node on `node_port`, if its path begins with `/kvstore/`.

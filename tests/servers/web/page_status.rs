@@ -33,12 +33,12 @@ fn the_page_shows_the_last_minutes_fits_a_phone_and_notices_a_dead_node() {
     const REQUEST_RATE_MIN: f64 = 10.0;
 
     let Some(browser) = Browser::start() else { return };
-    let (mut server, mut conn) = start_and_connect(&[]);
+    let (mut server, mut connection) = start_and_connect(&[]);
 
     // The load is over before the page is opened, so the charts must get it from the node's
     // history.
     for i in 0..KEY_COUNT {
-        conn.assert_reply(format!("PUT key{i} v\nGET key{i}\n"), "OK\nv\n");
+        connection.assert_reply(format!("PUT key{i} v\nGET key{i}\n"), "OK\nv\n");
     }
     wait_until("the history has the load", || {
         let history = http::get(&server, "/status.json").json()["history"].take();
@@ -94,7 +94,7 @@ fn one_page_shows_every_node_and_cuts_and_heals_links_at_both_ends() {
     wait_until_linked([second, third]);
     browser.wait_until(&format!("document.activeElement.matches({cut_button:?})"));
 
-    // Both ends log it.
+    // Both ends log that the link is healed.
     browser
         .wait_until("byId('events').textContent.split(' is no longer partitioned').length === 3");
 

@@ -32,7 +32,7 @@ fn every_node_is_killed_and_restarted_from_the_page() {
         browser.click(&format!("[aria-label='Kill {port}']"));
         browser.wait_for_text(&format!("#node-{port} .role"), "killed");
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
-        wait_until_the_page_counts_on(&browser);
+        wait_for_more_increments_on_the_page(&browser);
 
         // The button keeps the focus, so a user of the keyboard presses Enter again.
         let focused = browser.eval("document.activeElement.getAttribute('aria-label')");
@@ -59,7 +59,7 @@ fn every_node_is_killed_and_restarted_from_the_page() {
 #[ignore = "drives a browser"]
 fn the_isolated_leader_lab_shows_uncommitted_entries_and_their_replacement() {
     let Some((browser, demo)) = open_demo_page("") else { return };
-    wait_until_the_page_counts_on(&browser);
+    wait_for_more_increments_on_the_page(&browser);
     let log = format!("#node-{} .log", demo.leader());
 
     browser.click("#isolated-leader-lab");
@@ -83,7 +83,7 @@ fn the_isolated_leader_lab_shows_uncommitted_entries_and_their_replacement() {
 #[ignore = "drives a browser"]
 fn an_explanation_ends_when_another_fault_makes_it_untrue() {
     let Some((browser, demo)) = open_demo_page("") else { return };
-    wait_until_the_page_counts_on(&browser);
+    wait_for_more_increments_on_the_page(&browser);
 
     // A paused leader that is then killed will not wake up as the leader.
     let paused = demo.leader();
@@ -154,7 +154,7 @@ fn the_tour_follows_one_write_and_leads_to_the_first_lab() {
 
     browser.click("#guide-action");
     browser.wait_for_text("#guide-action", "Kill the leader");
-    wait_until_the_page_counts_on(&browser);
+    wait_for_more_increments_on_the_page(&browser);
     assert_eq!(browser.console_errors(), [""; 0]);
 }
 
@@ -295,7 +295,7 @@ pub fn open_demo_page(options: &str) -> Option<(Browser, RunningDemo)> {
 }
 
 /// Waits until the page shows further acknowledged increments.
-fn wait_until_the_page_counts_on(browser: &Browser) {
+fn wait_for_more_increments_on_the_page(browser: &Browser) {
     let shown = "Number(byId('acknowledged').textContent)";
     let before = browser.eval(shown);
     browser.wait_until(&format!("{shown} >= {before} + {INCREMENTS_AWAITED}"));
