@@ -18,7 +18,8 @@ use crate::common::{
     start_and_connect, start_in_memory, under_load, wait_for_reply, wait_until, wait_until_ready,
 };
 
-/// A wait that outlasts the test, so that the long poll can only end for another reason.
+/// A wait that outlasts the test, so that the long poll can only end for another reason. A long
+/// poll that times out reads the key again, which would hide that no change has woken it.
 const ENDLESS_SECONDS: u64 = 999;
 
 #[test]
@@ -235,7 +236,7 @@ fn a_long_poll_frees_its_slot_when_the_client_disconnects() {
 fn a_long_poll_ends_when_the_node_stops() {
     let mut node = Node::memory().start();
     let mut reader = node.connect();
-    start_long_polls_and_wait(&node, [&mut reader], NO_VALUE_ETAG, ENDLESS_SECONDS);
+    start_long_polls_and_wait(&node, [&mut reader], NO_VALUE_ETAG);
 
     node.stop();
 
@@ -255,7 +256,7 @@ fn a_stopping_follower_replies_to_all_long_polls() {
         let follower = cluster.follower();
         wait_until_ready(&cluster[follower]);
         let mut readers: [RawConnection; 5] = array::from_fn(|_| cluster[follower].connect());
-        start_long_polls_and_wait(&cluster[follower], &mut readers, &etag, WAIT_TIMEOUT.as_secs());
+        start_long_polls_and_wait(&cluster[follower], &mut readers, &etag);
 
         cluster[follower].stop();
 
@@ -270,7 +271,7 @@ fn a_stopping_follower_replies_to_all_long_polls() {
 /// Opens a connection with a long poll that waits for the key to differ from `etag`.
 fn start_waiting(server: &Server, etag: &str) -> RawConnection {
     let mut reader = server.connect();
-    start_long_polls_and_wait(server, [&mut reader], etag, WAIT_TIMEOUT.as_secs());
+    start_long_polls_and_wait(server, [&mut reader], etag);
     reader
 }
 
@@ -280,11 +281,10 @@ fn start_long_polls_and_wait<'a>(
     server: &Server,
     readers: impl IntoIterator<Item = &'a mut RawConnection>,
     etag: &str,
-    seconds: u64,
 ) {
     let mut expected_reads = count_reads(server);
     for reader in readers {
-        start_long_poll(reader, etag, seconds);
+        start_long_poll(reader, etag, ENDLESS_SECONDS);
         expected_reads += 1;
     }
     wait_until("the long polls have begun", || count_reads(server) >= expected_reads);
@@ -344,7 +344,7 @@ fn check_etags_are_valid_on_every_node(cluster: &RaftCluster, mut etag: String) 
     let mut readers: Vec<RawConnection> = cluster.running().map(|node| node.connect()).collect();
     for round in 0..WRITE_COUNT {
         for reader in &mut readers {
-            start_long_poll(reader, &etag, WAIT_TIMEOUT.as_secs());
+            start_long_poll(reader, &etag, ENDLESS_SECONDS);
         }
 
         let value = round.to_string();
@@ -378,7 +378,7 @@ fn follow_changes(server: &Server, change_count: usize, observations: &Sender<St
     let mut etag = NO_VALUE_ETAG.to_string();
 
     for change in 0..change_count {
-        let response = long_poll(&mut reader, &etag, 5);
+        let response = long_poll(&mut reader, &etag, ENDLESS_SECONDS);
 
         // Report first, so that the writer fails too, instead of waiting for this reader.
         observations.send(response.summary()).unwrap();
@@ -414,7 +414,7 @@ fn make_change(writer: &mut RawConnection, change: usize) -> String {
 /// Waits until `reader_count` readers have reported a response, and asserts that it is `expected`.
 fn expect_observations(observations: &Receiver<String>, reader_count: usize, expected: &str) {
     for _ in 0..reader_count {
-        let observed = observations.recv().unwrap();
+        let observed = observations.recv_timeout(WAIT_TIMEOUT).expect("every reader is woken");
         assert_eq!(observed, expected, "a reader has missed a change");
     }
 }
