@@ -24,7 +24,7 @@ macro_rules! external_tests {
         #[test]
         #[ignore = "drives a program that a base system lacks"]
         fn $name() {
-            require!($is_installed);
+            $crate::common::require!($is_installed);
             $body;
         }
     )*};

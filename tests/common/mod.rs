@@ -8,7 +8,7 @@
 //! wait_for_value(&second, "name", Some("Dylan"));
 //! ```
 //!
-//! `use crate::common::*` imports everything that most tests need. The main types are:
+//! The helpers are re-exported here, so a test imports them from `crate::common`. The main types:
 //!
 //! - [`Server`]: one running server process.
 //! - [`Node`]: a server that can be restarted with the same port, options and data directory.
@@ -51,22 +51,6 @@ mod status;
 mod terminal;
 mod transcript;
 mod wait;
-
-pub use std::fmt::Debug;
-pub use std::io::{BufRead, BufReader, Read, Write};
-pub use std::net::{Shutdown, TcpListener, TcpStream};
-pub use std::os::unix::fs::{PermissionsExt, symlink};
-pub use std::path::{Path, PathBuf};
-pub use std::process::{Child, Command, Stdio};
-pub use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-pub use std::sync::{Arc, Mutex, OnceLock};
-pub use std::time::{Duration, Instant};
-pub use std::{fs, iter::repeat_with, thread};
-
-pub use kvstore::client::{Client, Response, SILENCE_TIMEOUT, encode_request as resp};
-pub use kvstore::config::{Configuration, Limits};
-pub use kvstore::{random::Random, server::NodeServer};
-pub use tempfile::TempDir;
 
 pub use self::asserts::*;
 pub use self::binary::*;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use crate::common::{
     Node, PHPREDIS_PROBE, RaftCluster, client_script, expect_ok, external_tests, have_client,
-    have_library, have_module, node_js, python, require, start_in_memory, with_timeout,
+    have_library, have_module, node_js, python, start_in_memory, with_timeout,
 };
 
 external_tests! {
