@@ -150,7 +150,6 @@ fn redis_benchmark_works_with_and_without_pipelining() {
 }
 
 #[test]
-#[ignore = "drives a program that a base system lacks"]
 fn the_redis_crate_works_and_needs_the_right_password() -> RedisResult<()> {
     let open = Server::start(&[]);
     let protected = Server::with_password(PASSWORD, &[]);
@@ -195,7 +194,6 @@ fn cluster_replies_have_the_same_format_as_in_redis() {
 /// Clients read the rows of `COMMAND` by position, so each needs ten fields. They also show the
 /// help texts as hints.
 #[test]
-#[ignore = "drives a program that a base system lacks"]
 fn command_replies_have_the_fields_that_clients_expect() -> RedisResult<()> {
     let server = Server::start(&[]);
 
