@@ -1,6 +1,9 @@
 //! Tests with real servers, clients and disks, in one folder per feature. They are one program, so
 //! that the tests that wait can run beside those that compute.
 //!
+//! Each folder's `mod.rs` lists the guarantees that the folder tests. For the distributed store,
+//! read `durability` (one node), `replication` (eventual mode) and `consensus` (Raft mode).
+//!
 //! A folder or a file can be run alone: `cargo test --test servers server::limits::`.
 //!
 //! A test whose name ends in `_in_ci` is too slow for `cargo test`, so `.ci/run` runs it with an
