@@ -77,10 +77,14 @@ fn an_expired_key_stays_expired_despite_a_partition_a_restart_and_an_older_value
     let [first, mut second] = start_linked([Node::memory(), Node::disk().with(&[FAULT_INJECTION])]);
     replicate(&first, "SET k old", &second);
 
-    // A newer value is written and expires while the second node is partitioned.
+    // The second node is partitioned, and misses a newer value. Its time to live is long at first,
+    // so that even a busy machine reads the statistics before it expires.
     second.set_partitioned(true);
-    assert_ok(&first, "SET k new PX 300");
+    assert_ok(&first, "SET k new EX 1000");
     assert_has(query(&first, "INFO keyspace"), "keys=1,expires=1,avg_ttl=");
+
+    // The value is written again with a short time to live, and expires.
+    assert_ok(&first, "SET k new PX 300");
     wait_for_reply(&first, "DBSIZE", 0);
 
     // The statistics count the expiry until they are reset.
@@ -112,12 +116,18 @@ fn http_and_exports_keep_the_expiry() {
     let node = Node::memory().start();
 
     // Over HTTP, a parameter sets the time to live, and a header reports it.
+    let started_at = Instant::now();
     for (target, status) in [("/keys/a?ttl=100", 204), ("/keys/b", 204), ("/keys/c?ttl=0", 400)] {
         let response = http::request_once(&node, "PUT", target, &[], b"v");
         assert_eq!(response.status, status, "{target}");
     }
-    assert_eq!(http::get(&node, "/keys/a").header("Ttl"), Some("100"));
+    let response = http::get(&node, "/keys/a");
+    let ttl: u64 = response.header("Ttl").expect("a Ttl header").parse().expect("a number");
     assert_eq!(http::get(&node, "/keys/b").header("Ttl"), None);
+
+    // The header is rounded up, so it says 100 until a whole second has passed.
+    let ttl_min = 100 - started_at.elapsed().as_secs();
+    assert!((ttl_min..=100).contains(&ttl), "Ttl is {ttl}, and not between {ttl_min} and 100");
 
     // A node that imports the keys gets the same expiry times, to the millisecond.
     let importer = Node::memory().start();
