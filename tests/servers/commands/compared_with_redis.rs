@@ -255,8 +255,6 @@ fn is_known_to_differ(args: &[&str]) -> bool {
         ["FLUSHALL" | "FLUSHDB", _, _, ..] | ["AUTH", _, _, _, ..] | ["EXEC", _, ..] => true,
         // Redis reads the cursor -1 as a very large number.
         ["SCAN", ..] => args.contains(&"-1"),
-        // A repeated option.
-        ["SET", _, _, "KEEPTTL", "KEEPTTL"] => true,
         // A node refuses an invalid time before it looks up the key.
         ["GETEX", _, "EX", time] => *time != "7777",
         _ => false,
