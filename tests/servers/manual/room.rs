@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -23,6 +24,10 @@ const SEED_SCRIPT: &str = "case \"$*\" in
     PORT1*) export KVSTORE_PEER=localhost:PORT0,localhost:PORT2 ;;
     PORT2*) export KVSTORE_PEER=localhost:PORT0,localhost:PORT1 ;;
 esac";
+
+/// Lets one room compile at a time. There are many more rooms than processors, so if all compiled
+/// at once, a compiler could get so little processor time that it would seem to hang.
+static COMPILER: Mutex<()> = Mutex::new(());
 
 /// The fields are dropped in this order, so the servers end before their folder is deleted.
 pub struct Room {
@@ -135,6 +140,9 @@ impl Room {
             self.start_server(terminal, command, expected);
         } else if expected.iter().any(|line| line.starts_with("> ")) {
             self.type_at_prompt(command, expected);
+        } else if command.starts_with("rustc ") {
+            let _turn = COMPILER.lock().unwrap_or_else(PoisonError::into_inner);
+            self.run_to_completion(command, expected);
         } else {
             self.run_to_completion(command, expected);
         }
