@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{Node, Server, assert_like, command_from, have, run, skip};
+use super::{Node, Output, Server, assert_like, command_from, have, kvstore, run, skip};
 
 /// Starts a server on the data directory `directory`.
 pub fn start(directory: &Path, options: &[&str]) -> Server {
@@ -31,6 +31,34 @@ pub fn expect_refusal(directory: &Path, options: &[&str], pattern: &str) -> Stri
 pub fn startup_failure(options: &[&str]) -> String {
     let command = Node::memory().on_port(0).command_with(options);
     Server::spawn(command).expect_err("the server must not start")
+}
+
+/// Runs `kvstore server --check`, and asserts that it neither creates nor changes `directory`.
+#[track_caller]
+pub fn run_check(directory: &Path, options: &str) -> Output {
+    let contents_before = directory.exists().then(|| directory_contents(directory));
+
+    let output = run(kvstore(format!("server 0 --check {options} --data-dir")).arg(directory), "");
+
+    let contents_after = directory.exists().then(|| directory_contents(directory));
+    assert!(contents_after == contents_before, "the check has changed the directory");
+    output
+}
+
+/// Returns the total size of the files in `directory` whose names end with `suffix`. An empty
+/// suffix selects all files.
+pub fn sum_file_sizes(directory: &Path, suffix: &str) -> u64 {
+    let mut bytes = 0;
+    for entry in fs::read_dir(directory).expect("list the directory") {
+        let entry = entry.expect("read the directory entry");
+        let is_selected = entry.file_name().to_string_lossy().ends_with(suffix);
+
+        // A compaction may have removed the file since the listing.
+        if is_selected && let Ok(metadata) = entry.metadata() {
+            bytes += metadata.len();
+        }
+    }
+    bytes
 }
 
 /// Returns the path and the contents of each entry of `directory`, sorted by path. An entry that

@@ -8,7 +8,7 @@ use std::path::Path;
 use kvstore::client::Client;
 use kvstore::random::Random;
 
-use crate::common::disk::{directory_contents, startup_failure};
+use crate::common::disk::{directory_contents, startup_failure, sum_file_sizes};
 use crate::common::{
     FAST_ELECTIONS, MIB, Node, Output, RaftCluster, WAIT_TIMEOUT, assert_has, assert_like,
     assert_ok, own_keys, query, run, under_load, wait_until, wait_until_ready,
@@ -67,8 +67,9 @@ fn compaction_under_load_keeps_the_log_short_and_the_data_intact_in_ci() {
 
     for node in &cluster.nodes {
         wait_until("a snapshot has replaced most of the log", || {
-            let snapshot_bytes = sum_file_sizes(node, "raftsnapshot");
-            snapshot_bytes > 0 && snapshot_bytes + sum_file_sizes(node, "raftlog") < FILE_BYTES_MAX
+            let snapshot_bytes = sum_file_sizes(&node.directory(), ".raftsnapshot");
+            snapshot_bytes > 0
+                && snapshot_bytes + sum_file_sizes(&node.directory(), ".raftlog") < FILE_BYTES_MAX
         });
     }
 
@@ -245,19 +246,6 @@ fn restart_all(cluster: &mut RaftCluster) {
 /// Returns 1 MiB of a letter that depends on `number`.
 fn make_large_value(number: u8) -> String {
     char::from(b'a' + number % 26).to_string().repeat(MIB)
-}
-
-/// Returns the total size of the files with this extension in the node's data directory.
-fn sum_file_sizes(node: &Node, extension: &str) -> u64 {
-    let mut bytes = 0;
-    for entry in fs::read_dir(node.directory()).unwrap().flatten() {
-        let path = entry.path();
-        if path.extension() == Some(extension.as_ref()) {
-            // A compaction may have removed the file since the listing.
-            bytes += path.metadata().map_or(0, |metadata| metadata.len());
-        }
-    }
-    bytes
 }
 
 /// Starts a cluster of one that elects itself almost at once.

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use kvstore::random::Random;
 
-use super::sample_data::{parse_write_number, sum_file_sizes};
+use super::sample_data::parse_write_number;
+use crate::common::disk::sum_file_sizes;
 use crate::common::{MIB, Node, Server, WAIT_TIMEOUT, in_threads, wait_until};
 
 const FSYNC_POLICIES: [&str; 3] = ["always", "everysec", "never"];
@@ -261,7 +262,7 @@ fn check_compaction_under_load(load: CompactionLoad) {
     let live_bytes = load.clients * KEYS_PER_CLIENT * RECORD_BYTES_MAX;
     let file_bytes_max = 3 * live_bytes + 128 * MIB as u64;
     wait_until("the log is compacted", || {
-        sum_file_sizes(&server.directory()) <= file_bytes_max
+        sum_file_sizes(&server.directory(), "") <= file_bytes_max
             && server.connect().info_number("aof_rewrites") > 0
     });
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::sample_data::{create_sample_directory, expect_recovery, find_file, store_sample_keys};
-use crate::common::disk::{self, directory_contents, expect_refusal};
-use crate::common::{Node, Output, Server, assert_like, kvstore, run, wait_for_value, wait_until};
+use crate::common::disk::{self, expect_refusal, run_check};
+use crate::common::{Node, Server, assert_like, wait_for_value, wait_until};
 
 // Offsets in a log file. `src/durability/segment.rs` documents the layout.
 const VERSION_OFFSET: usize = 7;
@@ -254,16 +254,4 @@ fn force_snapshot(directory: &Path) -> PathBuf {
     flip_bit_in_first_frame(directory);
     expect_recovery(directory, &["--salvage"]);
     find_file(directory, "snapshot")
-}
-
-/// Runs `kvstore server --check`, and asserts that it neither creates nor changes `directory`.
-#[track_caller]
-fn run_check(directory: &Path, options: &str) -> Output {
-    let contents_before = directory.exists().then(|| directory_contents(directory));
-
-    let output = run(kvstore(format!("server 0 --check {options} --data-dir")).arg(directory), "");
-
-    let contents_after = directory.exists().then(|| directory_contents(directory));
-    assert!(contents_after == contents_before, "the check has changed the directory");
-    output
 }

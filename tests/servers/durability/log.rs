@@ -11,7 +11,7 @@ use kvstore::config::{Configuration, FsyncPolicy, Limits};
 use kvstore::node::ConnectionState;
 use tempfile::TempDir;
 
-use super::sample_data::sum_file_sizes;
+use crate::common::disk::sum_file_sizes;
 use crate::common::{Node, Server, disk, encode_pipeline, open_node, wait_until};
 
 /// `SIGKILL` gives a process no chance to save anything, so whatever it has acknowledged must
@@ -98,7 +98,7 @@ fn a_large_request_is_written_to_the_log_while_it_executes() {
     node.execute_many(&puts, wants_results, &mut ConnectionState::default()).unwrap();
 
     // Nothing has been committed, but at most one buffer is still unwritten.
-    let written_bytes = sum_file_sizes(directory.path()) as usize;
+    let written_bytes = sum_file_sizes(directory.path(), "") as usize;
     assert!(written_bytes > KEY_COUNT * VALUE.len() - BUFFER_BYTES, "{written_bytes} bytes");
 }
 

@@ -57,15 +57,3 @@ pub fn find_file(directory: &Path, extension: &str) -> PathBuf {
     }
     panic!("there is no .{extension} file in {}", directory.display());
 }
-
-/// Returns the total size of the files in `directory`.
-pub fn sum_file_sizes(directory: &Path) -> u64 {
-    let mut bytes = 0;
-    for entry in fs::read_dir(directory).unwrap() {
-        // A compaction may have removed the file since the listing.
-        if let Ok(metadata) = entry.unwrap().metadata() {
-            bytes += metadata.len();
-        }
-    }
-    bytes
-}

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -15,9 +14,9 @@ use kvstore::node::Node;
 use kvstore::server::NodeServer;
 use tempfile::TempDir;
 
-use crate::common::disk::{self, directory_contents};
+use crate::common::disk::{self, directory_contents, run_check};
 use crate::common::{
-    Output, RawConnection, Server, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, encode_pipeline,
+    RawConnection, Server, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, encode_pipeline,
     free_port, http, kvstore, peer_row, run, run_client, run_kvstore, skip, start_in_process,
     wait_for_peer_state, wait_until_ready,
 };
@@ -163,12 +162,12 @@ fn check_tests_writing_like_startup_and_leaves_no_files() {
     disk::start(&existing, &[]).kill();
     let contents_before = directory_contents(&existing);
 
-    run_check(&existing).success();
-    run_check(&missing).success();
+    run_check(&existing, "").success();
+    run_check(&missing, "").success();
 
     // On a full disk, a node starts and serves its data, but refuses writes.
     tmpfs.set_full(true);
-    run_check(&existing).expect(0, "…", "…the node would start read-only…");
+    run_check(&existing, "").expect(0, "…", "…the node would start read-only…");
     tmpfs.set_full(false);
 
     run(command_from("mount -o remount,ro").arg(tmpfs.path()), "").success();
@@ -219,11 +218,6 @@ impl LoadingServer {
         self.load_result.send(result).unwrap();
         self.thread.join().expect("the server panicked")
     }
-}
-
-/// Runs `--check` for a server with this data directory.
-fn run_check(directory: &Path) -> Output {
-    run(kvstore("server 0 --check --data-dir").arg(directory), "")
 }
 
 /// Asserts that `--check` and a real start fail with the same exit code and the same message, which
