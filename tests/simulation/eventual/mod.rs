@@ -156,7 +156,7 @@ schedules! {
 
 // Each entry is a test: the planted bug, a schedule that must catch it, and the seeds to try.
 // Search for `Bug::` and the name to see where it is planted. The bugs that belong inside the
-// server's code are in `tests/simulation/mutants/`.
+// server's code are in `tests/mutants/`.
 bugs! {
     /// A node ignores a received record if it has any version of that key.
     MergeKeepsOlderVersion: random::writes_and_faults, 0..100, two_clusters::machines_move, 0..20;

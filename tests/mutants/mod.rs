@@ -1,0 +1,73 @@
+//! Planted bugs: one patch for each safety rule, with the name of the test that must catch it.
+//!
+//! Suppose that a node must fsync before it replies, and that the test of this rule calls fsync
+//! itself, in a helper. The test then passes whatever the server does. The only way to find out is
+//! to break the rule in the server's own code, and to see the test fail. A switch for that in
+//! `src/` would put a wrong rule beside the right one, where a reader has to tell them apart. So
+//! each bug is a patch in one of the folders here, and has three parts:
+//!
+//! 1. A description, which states the rule that the patch breaks.
+//! 2. A line `Test: TARGET NAME`. The target is `lib` for a unit test, and otherwise an integration
+//!    test such as `servers`. The name is the test's full path. The test must be quick and
+//!    deterministic, and must exist for this rule: one that fails by accident may stop doing so.
+//! 3. The output of `git diff --unified=0`. Without context, it survives edits to nearby lines. Its
+//!    line numbers may be outdated, but the lines that it replaces must be unique in their file.
+//!
+//! `.ci/mutants` applies each patch to a copy of the source, and runs its test. That takes a build
+//! for each, so the test here, which is part of `house.rs`, only checks that they still apply.
+
+use crate::sources::{find_files, is_test_file, read, relative_path, repository};
+
+/// The lines that one part of a patch expects to find.
+struct Hunk<'a> {
+    path: &'a str,
+    old_lines: Vec<&'a str>,
+}
+
+fn parse_hunks(patch: &str) -> Vec<Hunk<'_>> {
+    let mut hunks: Vec<Hunk> = Vec::new();
+    let mut path = "";
+
+    for line in patch.lines() {
+        if let Some(next_path) = line.strip_prefix("--- a/") {
+            path = next_path;
+        } else if line.starts_with("@@") {
+            hunks.push(Hunk { path, old_lines: Vec::new() });
+        } else if let Some(old_line) = line.strip_prefix(['-', ' '])
+            && let Some(hunk) = hunks.last_mut()
+        {
+            hunk.old_lines.push(old_line);
+        }
+    }
+    hunks
+}
+
+fn count_occurrences(lines: &[&str], text: &str) -> usize {
+    let all_lines: Vec<&str> = text.lines().collect();
+    all_lines.windows(lines.len()).filter(|window| *window == lines).count()
+}
+
+#[test]
+fn every_patch_names_a_test_and_applies_in_exactly_one_place() {
+    let files = find_files("tests/mutants", &[".patch"]);
+    assert!(!files.is_empty(), "the patches have moved");
+
+    for file in files {
+        let name = relative_path(&file);
+        let patch = read(&file);
+
+        let test = patch.lines().find_map(|line| line.strip_prefix("Test: "));
+        let has_target_and_name = test.is_some_and(|test| test.split(' ').count() == 2);
+        assert!(has_target_and_name, "{name} needs a line `Test: TARGET NAME`");
+
+        let hunks = parse_hunks(&patch);
+        assert!(!hunks.is_empty(), "{name} changes nothing");
+        for Hunk { path, old_lines } in hunks {
+            assert!(!is_test_file(&repository().join(path)), "{name} changes a test: {path}");
+            assert!(!old_lines.is_empty(), "{name} has a hunk that replaces no line");
+
+            let count = count_occurrences(&old_lines, &read(path));
+            assert_eq!(count, 1, "update {name}: {path} must have {old_lines:#?} once");
+        }
+    }
+}
