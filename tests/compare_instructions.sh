@@ -16,7 +16,7 @@ rows='
 10 SET --bind=127.0.0.1    SET
  5 SET --peer=localhost:1  SET, queued for a peer
 '
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/.."
 for tool in valgrind:valgrind redis-cli:redis-tools; do
     command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing (Debian: apt install ${tool#*:})" >&2; exit 1; }
 done
@@ -24,8 +24,8 @@ compared=target/compared
 rm -rf "$compared/source"
 mkdir -p "$compared/source"
 
-# take COMMIT: its sources, as new files, so that cargo builds them.
-take() { git archive "$1" Cargo.toml Cargo.lock src | tar -x -m -C "$compared/source"; }
+# take COMMIT: its sources, with this checkout's build profile.
+take() { tests/extract_commit.sh "$1" "$compared/source"; }
 
 case $# in
 0)

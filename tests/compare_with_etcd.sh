@@ -24,7 +24,7 @@ chosen=${1:-$(awk 'NF { print $1 }' <<<"$rows")} rounds=${2:-5}
 for row in ${chosen//,/ }; do
     grep -q "^$row " <<<"$rows" || { echo "no row is called '$row'; these are:$rows" >&2; exit 2; }
 done
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+here=$(CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 for tool in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler redis-cli:redis-tools redis-benchmark:redis-tools; do
     command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing (Debian: apt install ${tool#*:})" >&2; exit 1; }
 done

@@ -11,7 +11,8 @@
 #   recovery      the start with 1,000,000 keys in the log
 #   compaction    latency at 20,000 writes a second, during log compaction
 #   replication   SET with two live peers, the first copy of 1,000,000 keys, the lag of a write at 5,000 a second
-#   versions      SET with two live peers, beside the kvstore program that OTHER_KVSTORE names instead of Redis
+#   versions      SET with two live peers, beside the commit that OTHER_COMMIT names instead of Redis. Both are built with
+#                 this checkout's profile. Or OTHER_KVSTORE names a program, whose profile is then up to you
 #   durable       the same with --fsync always
 #   raft          the same with --raft: SET at the leader of three nodes, with 1, 50 and 500 connections
 #   load          latency while up to 10,000,000 keys are loaded, pipeline 1, 8, 16 and 64
@@ -30,7 +31,7 @@ durable | raft) rounds=${2:-21} ;;
 baseline | limit | wide | log | generators) rounds=${2:-11} ;;
 *) rounds=${2:-5} ;;
 esac
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+here=$(CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 work=$(mktemp -d)
 trap 'exec 2>/dev/null; kill -9 $(jobs -p) || true; wait; rm -rf "$work"' EXIT
 need() { command -v "$1" >/dev/null || { echo "$1 is missing (Debian: apt install $2)" >&2; exit 1; }; }
@@ -41,6 +42,20 @@ esac
 need redis-benchmark redis-tools
 need python3 python3
 cargo build --release --quiet --manifest-path "$here/Cargo.toml"
+
+# Sets $other to the program of the version to compare with.
+choose_other_version() {
+    if [ -z "${OTHER_COMMIT-}" ]; then
+        other=${OTHER_KVSTORE:?set OTHER_COMMIT to a commit, or OTHER_KVSTORE to the path of another kvstore program}
+        return
+    fi
+
+    local compared=$here/target/compared
+    rm -rf "$compared/source"
+    "$here/tests/extract_commit.sh" "$OTHER_COMMIT" "$compared/source"
+    cargo build --release --quiet --manifest-path "$compared/source/Cargo.toml" --target-dir "$compared"
+    other=$compared/release/kvstore
+}
 
 # start_kvstore NAME [options]: sets $NAME to the port and $NAME_pid.
 start_kvstore() {
@@ -342,7 +357,7 @@ rate)
     done
     ;;
 versions)
-    other=${OTHER_KVSTORE:?set it to the path of another kvstore program}
+    choose_other_version
     start_kvstore_cluster ours
     program=$other start_kvstore_cluster theirs
     load_both_clusters
@@ -350,7 +365,7 @@ versions)
     compare "two live peers, pipeline 1" "$ours" "$theirs" set 50 1 40000
     ;;
 durable)
-    other=${OTHER_KVSTORE:?set it to the path of another kvstore program}
+    choose_other_version
     start_durable_cluster ours
     program=$other start_durable_cluster theirs
     load_both_clusters
@@ -358,7 +373,7 @@ durable)
     compare "two peers, fsync always, pipeline 1" "$ours" "$theirs" set 50 1 15000
     ;;
 raft)
-    other=${OTHER_KVSTORE:?set it to the path of another kvstore program}
+    choose_other_version
     start_raft_cluster ours
     program=$other start_raft_cluster theirs
     load_both_clusters
