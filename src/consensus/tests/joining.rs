@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::consensus::link_protocol::RaftLinkProtocol;
-use crate::peers::hello::Hello;
 use crate::peers::identity::LinkId;
 use crate::peers::link_protocol::LinkProtocol;
 use crate::peers::status::PeerHandle;
@@ -16,17 +15,15 @@ fn repeats_hello(protocol: &mut RaftLinkProtocol) -> bool {
 /// If the leader dies before the commit, its successor learns of the node only from its `Hello`.
 #[test]
 fn a_new_node_repeats_its_hello_until_its_join_is_committed() {
-    let consensus = TestNode::start(&ModelDisk::default()).consensus;
+    let node = TestNode::start(&ModelDisk::default());
     let peer = Arc::new(PeerHandle::new(LinkId(1), ""));
-    let mut protocol = RaftLinkProtocol::new(Arc::clone(&consensus), peer);
+    let mut protocol = RaftLinkProtocol::new(Arc::clone(&node.consensus), peer);
 
     let join = append_request(1, LOG_START, 0, &[first_entry(1)]);
-    consensus.change_replica(|replica| replica.handle_append_entries(2, &join)).expect("accepted");
+    node.append(&join).expect("accepted");
     assert!(repeats_hello(&mut protocol));
 
     let commit = AppendEntries { leader_commit: 1, ..join };
-    consensus
-        .change_replica(|replica| replica.handle_append_entries(2, &commit))
-        .expect("accepted");
+    node.append(&commit).expect("accepted");
     assert!(!repeats_hello(&mut protocol));
 }

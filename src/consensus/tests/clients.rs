@@ -1,0 +1,82 @@
+//! The clients of the node under test.
+//!
+//! A test of a wait has to show that a reply is *not* sent yet. Sleeping for a while would prove
+//! little, so a [`TestClient`] runs on its own thread, and the test asks the node whether that
+//! thread has gone to sleep on the replica.
+
+use std::thread::{self, JoinHandle};
+
+use super::*;
+use crate::command::operation::{Mutation, Operation};
+use crate::consensus::PendingBatch;
+use crate::consensus::state_machine::proposal::AtomicRequest;
+
+/// The thread of a client's connection.
+pub(super) struct TestClient<T> {
+    consensus: Arc<Consensus>,
+    thread: JoinHandle<Result<T>>,
+}
+
+impl<T: Send + 'static> TestClient<T> {
+    pub(super) fn spawn(
+        node: &TestNode,
+        run: impl FnOnce(&Consensus) -> Result<T> + Send + 'static,
+    ) -> Self {
+        let consensus = Arc::clone(&node.consensus);
+        let thread = thread::spawn(move || run(&consensus));
+        TestClient { consensus: Arc::clone(&node.consensus), thread }
+    }
+
+    /// Lets the client run until it has either finished or begun to wait for the replica. Returns
+    /// whether it waits. No other client may be waiting.
+    pub(super) fn is_held_back(&self) -> bool {
+        wait_for("the client to wait or finish", || {
+            if self.thread.is_finished() {
+                return Some(false);
+            }
+            (self.consensus.waiting() > 0).then_some(true)
+        })
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Returns the client's result. Panics if the client is still held back.
+    pub(super) fn result(self) -> Result<T> {
+        assert!(!self.is_held_back(), "the client is still waiting");
+        self.thread.join().expect("the client does not panic")
+    }
+}
+
+/// Ends `batch`. Once the client has finished without an error, its replies count as sent.
+pub(super) fn finish(node: &TestNode, mut batch: PendingBatch) -> TestClient<()> {
+    TestClient::spawn(node, move |consensus| consensus.finish_batch(&mut batch))
+}
+
+/// Returns a request that sets `key` to `1`, and whose client needs the leader's result.
+pub(super) fn set_request(key: &[u8]) -> AtomicRequest<'_> {
+    let mutations = vec![Mutation::Key(Operation::put(key, b"1"))];
+    AtomicRequest { mutations, wants_answers: true, ..AtomicRequest::default() }
+}
+
+/// Sets `key` to `1` on a leader, in an entry of its own. The entry is on the leader's disk, and is
+/// not committed yet.
+pub(super) fn write(leader: &TestNode, key: &[u8], batch: &mut PendingBatch) {
+    leader.consensus.write(&set_request(key), batch).expect("the node is the leader");
+    leader.consensus.seal_and_persist();
+}
+
+pub(super) fn prepare_linearizable_read(
+    consensus: &Consensus,
+    batch: &mut PendingBatch,
+) -> Result<()> {
+    let allow_stale = false;
+    consensus.prepare_read(allow_stale, batch)
+}
+
+#[track_caller]
+pub(super) fn assert_fails_with(result: Result<()>, words: &str) {
+    let error = result.expect_err("the request fails").to_string();
+    assert!(error.contains(words), "{error}");
+}

@@ -1,0 +1,141 @@
+//! What must be on disk before a message leaves the node (rules 1, 2 and 10).
+//!
+//! Killing a process does not lose the page cache, so tests with real servers cannot notice a
+//! missing fsync. Each test here takes one message from the node, and cuts the power at once.
+
+use super::clients::{finish, set_request, write};
+use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
+use super::*;
+use crate::consensus::PendingBatch;
+use crate::raft::RequestVoteReply;
+
+/// Returns what the node recovers after each of several ways in which the power could fail now.
+fn states_after_power_loss(disk: &ModelDisk) -> Vec<PersistentState> {
+    let mut states = Vec::new();
+    for seed in 0..10 {
+        let restarted = TestNode::start(&disk.after_power_loss(&mut Random(seed)));
+        states.push(restarted.recovered);
+    }
+    states
+}
+
+#[test]
+fn a_follower_has_entries_on_disk_before_it_acknowledges_them() {
+    let disk = ModelDisk::default();
+    let (node, _) = follower_of_node_2(&disk);
+
+    // The term is on disk already, so no fsync for the term can save the entry by accident.
+    let prev_log = EntryId { index: 1, term: FOLLOWER_TERM };
+    let entry = put_entry(2, FOLLOWER_TERM, "k", "1");
+    let request = append_request(FOLLOWER_TERM, prev_log, 1, &[Arc::clone(&entry)]);
+    assert_eq!(node.append(&request).expect("accepted"), AppendOutcome::Accepted(2));
+
+    for state in states_after_power_loss(&disk) {
+        assert_eq!(state.entries.last(), Some(&entry));
+    }
+}
+
+#[test]
+fn a_vote_is_on_disk_before_it_is_granted_with_any_fsync_policy() {
+    for policy in [FsyncPolicy::Always, FsyncPolicy::Everysec, FsyncPolicy::Never] {
+        let disk = ModelDisk::default();
+        let node = TestNode::open(&disk, policy).expect("starts");
+
+        assert!(node.vote(7, VoteKind::Vote).expect("the node replies"));
+
+        for state in states_after_power_loss(&disk) {
+            assert_eq!(state.voted_for, Some(leader_of(7)), "{policy:?}");
+        }
+    }
+}
+
+#[test]
+fn a_candidate_has_its_own_vote_on_disk_before_it_asks_for_others() {
+    let disk = ModelDisk::default();
+    let (node, mut link) = follower_of_node_2(&disk);
+    node.let_election_timer_expire();
+    link.grant_vote();
+
+    let request = link.receive();
+
+    assert!(matches!(request, PeerRequest::Vote(RequestVote { kind: VoteKind::Vote, .. })));
+    for state in states_after_power_loss(&disk) {
+        assert_eq!(state.voted_for, Some(OWN_ID));
+    }
+}
+
+#[test]
+fn a_term_is_on_disk_before_the_reply_to_a_forwarded_request_reveals_it() {
+    const LATER_TERM: Term = 9;
+    let disk = ModelDisk::default();
+    let (node, mut link) = follower_of_node_2(&disk);
+
+    // The node learns the term from a reply, and so has not had to send anything since.
+    node.let_election_timer_expire();
+    link.receive();
+    link.reply(PeerReply::Vote(RequestVoteReply { term: LATER_TERM, vote_granted: false }));
+
+    let request = PeerRequest::Forward { wants_read: true, proposals: Vec::new() };
+    let reply = node.request(3, request).expect("the node replies");
+
+    assert!(matches!(reply, PeerReply::Forward(reply) if reply.term == LATER_TERM));
+    for state in states_after_power_loss(&disk) {
+        assert_eq!(state.term, LATER_TERM);
+    }
+}
+
+/// An entry that is sealed during an fsync is not covered by that fsync.
+#[test]
+fn a_leader_counts_its_own_copy_only_once_that_is_on_disk() {
+    let disk = ModelDisk::default();
+    let (leader, mut link) = elected_leader(&disk);
+    let consensus = &leader.consensus;
+    let mut early_batch = PendingBatch::default();
+    let mut late_batch = PendingBatch::default();
+    consensus.write(&set_request(b"early"), &mut early_batch).expect("the node is the leader");
+
+    disk.set_faults(Faults { fsync_hangs: true, ..Faults::default() });
+    let operations_before = disk.operation_count();
+    thread::scope(|scope| {
+        scope.spawn(|| consensus.seal_and_persist());
+        wait_for("the write", || (disk.operation_count() > operations_before).then_some(()));
+
+        consensus.write(&set_request(b"late"), &mut late_batch).expect("the node is the leader");
+        link.accept_append();
+        disk.set_faults(Faults::default());
+    });
+
+    finish(&leader, early_batch).result().expect("two disks have the early write");
+    let late_client = finish(&leader, late_batch);
+    assert!(late_client.is_held_back(), "only the follower's disk has the late write");
+
+    consensus.seal_and_persist();
+    late_client.result().expect("two disks have the late write");
+}
+
+#[test]
+fn a_leader_whose_fsync_fails_steps_down() {
+    let disk = ModelDisk::default();
+    let (leader, _) = elected_leader(&disk);
+
+    disk.set_faults(failing_fsync());
+    write(&leader, b"k", &mut PendingBatch::default());
+
+    assert!(!leader.consensus.inspect_replica(|replica| replica.is_leader()));
+}
+
+/// With a weaker policy, a power loss can take committed entries from a majority. A node that
+/// remembered them as committed would apply them, and then contradict the next leader.
+#[test]
+fn the_commit_index_is_recorded_only_if_commits_are_final() {
+    for (policy, recorded) in [(FsyncPolicy::Always, 1), (FsyncPolicy::Everysec, 0)] {
+        let disk = ModelDisk::default();
+        let node = TestNode::open(&disk, policy).expect("starts");
+        node.append(&append_request(1, LOG_START, 1, &[first_entry(1)])).expect("accepted");
+
+        node.consensus.record_commit_index(&mut 0);
+        node.consensus.seal_and_persist();
+
+        assert_eq!(TestNode::start(&disk).recovered.commit_index, recorded, "{policy:?}");
+    }
+}

@@ -1,0 +1,178 @@
+//! The links of the node under test, with the test at their other end.
+//!
+//! A [`TestLink`] stands in for the link's thread and its socket. The shipped [`RaftLinkProtocol`]
+//! decides what is sent and what it waits for first. The test only chooses the peer's replies.
+
+use super::*;
+use crate::consensus::link_protocol::RaftLinkProtocol;
+use crate::peers::identity::LinkId;
+use crate::peers::link_protocol::{LinkProtocol, Step};
+use crate::peers::raft_messages::{AppendedRange, ForwardReply, ReadIndex};
+use crate::peers::status::PeerHandle;
+use crate::raft::{AppendEntriesReply, ReadRound, RequestVoteReply};
+
+/// The time on the links' clock. It stands still, so that no handshake is ever repeated.
+const LINK_TIME_MS: u64 = 0;
+
+/// The term in which [`follower_of_node_2`] follows node 2.
+pub(super) const FOLLOWER_TERM: Term = 2;
+
+/// The connection from the node under test to one peer.
+pub(super) struct TestLink {
+    protocol: RaftLinkProtocol,
+    peer: NodeId,
+    /// The request that awaits the peer's reply.
+    in_flight: Vec<PeerRequest>,
+}
+
+/// The node's end.
+impl TestLink {
+    pub(super) fn connect(node: &TestNode, peer: NodeId) -> TestLink {
+        let handle = Arc::new(PeerHandle::new(LinkId(1), ""));
+        handle.set_connected(&hello_from(peer));
+
+        let mut protocol = RaftLinkProtocol::new(Arc::clone(&node.consensus), handle);
+        protocol.on_handshake(LINK_TIME_MS, &hello_from(peer));
+        TestLink { protocol, peer, in_flight: Vec::new() }
+    }
+
+    /// Waits until the node sends a request, and returns it.
+    pub(super) fn receive(&mut self) -> PeerRequest {
+        wait_for("a request on the link", || self.try_receive())
+    }
+
+    /// Returns the request that the node has to send now, if any.
+    pub(super) fn try_receive(&mut self) -> Option<PeerRequest> {
+        let step = self.protocol.next(LINK_TIME_MS).expect("the disk is healthy");
+        let Some(Step::Send(requests)) = step else {
+            return None;
+        };
+        self.in_flight = requests;
+        self.in_flight.first().cloned()
+    }
+
+    pub(super) fn reply(&mut self, reply: PeerReply) {
+        let sent = mem::take(&mut self.in_flight);
+        self.protocol.handle_replies(LINK_TIME_MS, &sent, vec![reply]).expect("a valid reply");
+    }
+
+    /// Breaks the connection, which loses the reply to the request in flight, and connects again.
+    pub(super) fn break_and_reconnect(&mut self) {
+        self.protocol.on_disconnect(Some(self.peer));
+        self.protocol.on_handshake(LINK_TIME_MS, &hello_from(self.peer));
+    }
+}
+
+/// The peer as a voter or a follower.
+impl TestLink {
+    /// Grants the next pre-vote or vote that the node asks for.
+    pub(super) fn grant_vote(&mut self) {
+        let PeerRequest::Vote(request) = self.receive() else {
+            panic!("the node is not a candidate");
+        };
+
+        // A pre-vote names the next term, which the voter does not enter.
+        let term = match request.kind {
+            VoteKind::PreVote => request.term - 1,
+            VoteKind::Vote => request.term,
+        };
+        self.reply(PeerReply::Vote(RequestVoteReply { term, vote_granted: true }));
+    }
+
+    pub(super) fn receive_append(&mut self) -> AppendEntries {
+        let PeerRequest::Append(encoded) = self.receive() else {
+            panic!("the node is not the leader");
+        };
+        decode_append_entries(&encoded).expect("a valid request")
+    }
+
+    /// Replies to `request` that the peer has the log up to `index`.
+    pub(super) fn acknowledge(&mut self, request: &AppendEntries, index: Index) {
+        self.reply(PeerReply::Append(AppendEntriesReply {
+            term: request.term,
+            read_round: request.read_round,
+            outcome: AppendOutcome::Accepted(index),
+        }));
+    }
+
+    /// Accepts the next AppendEntries with all of its entries, which also confirms its read round.
+    pub(super) fn accept_append(&mut self) {
+        let request = self.receive_append();
+        self.acknowledge(&request, request.last_index());
+    }
+}
+
+/// The peer as the leader of [`FOLLOWER_TERM`].
+impl TestLink {
+    /// Answers the next forwarded read with the read index `index`. Returns its read round, which
+    /// is not confirmed yet.
+    pub(super) fn give_read_index(&mut self, index: Index) -> ReadRound {
+        let request = self.receive();
+        assert!(matches!(request, PeerRequest::Forward { wants_read: true, .. }), "{request:?}");
+
+        let round = ReadRound { term: FOLLOWER_TERM, number: 5 };
+        self.reply(PeerReply::Forward(ForwardReply {
+            term: round.term,
+            read_index: Some(ReadIndex { round: round.number, index }),
+            ..ForwardReply::default()
+        }));
+        round
+    }
+
+    /// Replies to the forwarded write in flight that it is in the entry at `index`.
+    pub(super) fn report_appended(&mut self, index: Index) {
+        self.reply(PeerReply::Forward(ForwardReply {
+            term: FOLLOWER_TERM,
+            appended: Some(AppendedRange { first_index: index, last_index: index }),
+            results: vec![OpResult::List(vec![OpResult::Ok])],
+            ..ForwardReply::default()
+        }));
+    }
+}
+
+/// Starts a follower whose log is the committed entry 1. Returns it with its link to the leader.
+pub(super) fn follower_of_node_2(disk: &ModelDisk) -> (TestNode, TestLink) {
+    let node = TestNode::start(disk);
+    let request = append_request(FOLLOWER_TERM, LOG_START, 1, &[first_entry(FOLLOWER_TERM)]);
+    node.append(&request).expect("accepted");
+
+    let link = TestLink::connect(&node, leader_of(FOLLOWER_TERM));
+    (node, link)
+}
+
+/// Starts a ready leader whose whole log is committed and applied. Returns it with its link to
+/// node 3, which completes its majority. Node 2 never replies.
+pub(super) fn elected_leader(disk: &ModelDisk) -> (TestNode, TestLink) {
+    let (node, _) = follower_of_node_2(disk);
+    let mut link = TestLink::connect(&node, 3);
+    elect(&node, &mut link);
+    (node, link)
+}
+
+/// Has the node win the next election with the vote at the end of `link`, and commit its no-op.
+pub(super) fn elect(node: &TestNode, link: &mut TestLink) {
+    node.let_election_timer_expire();
+    link.grant_vote();
+    link.grant_vote();
+
+    commit_all(node, link);
+    node.consensus.apply_entries();
+    assert!(node.consensus.is_ready_leader());
+}
+
+/// Commits all of a leader's entries. Its thread `raft-log` takes a turn, and a follower accepts.
+pub(super) fn commit_all(leader: &TestNode, link: &mut TestLink) {
+    leader.consensus.seal_and_persist();
+    link.accept_append();
+}
+
+/// Has a leader of the next term commit its own entry in place of the node's uncommitted ones.
+pub(super) fn depose(node: &TestNode) {
+    let last_committed = node
+        .consensus
+        .inspect_replica(|replica| EntryId { index: replica.commit_index, term: replica.term });
+
+    let term = last_committed.term + 1;
+    let entry = put_entry(last_committed.index + 1, term, "other", "1");
+    node.append(&append_request(term, last_committed, entry.index, &[entry])).expect("accepted");
+}

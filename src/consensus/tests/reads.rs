@@ -1,0 +1,185 @@
+//! What a linearizable read waits for (rules 8 and 9), on the leader and on a follower.
+
+use super::clients::{TestClient, finish, prepare_linearizable_read, write};
+use super::links::{FOLLOWER_TERM, commit_all, depose, elect, elected_leader, follower_of_node_2};
+use super::*;
+use crate::command::operation::{Mutation, Operation, ResultKind};
+use crate::consensus::PendingBatch;
+use crate::consensus::state_machine::proposal::AtomicRequest;
+use crate::raft::ReadRound;
+
+/// The only entry of a new follower.
+const FIRST_ID: EntryId = EntryId { index: 1, term: FOLLOWER_TERM };
+
+/// Returns a batch in which the leader has read its store.
+fn batch_with_read(leader: &TestNode) -> PendingBatch {
+    let mut batch = PendingBatch::default();
+    prepare_linearizable_read(&leader.consensus, &mut batch).expect("the node is the leader");
+    batch
+}
+
+#[test]
+fn a_leader_holds_back_a_read_until_a_majority_has_confirmed_its_round() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+
+    let client = finish(&leader, batch_with_read(&leader));
+    assert!(client.is_held_back(), "no follower has replied since the read");
+
+    // This moves no index, so it also shows that the confirmation alone wakes the client.
+    link.accept_append();
+    client.result().expect("the round is confirmed");
+}
+
+#[test]
+fn a_leader_that_is_deposed_before_the_confirmation_fails_the_read() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let client = finish(&leader, batch_with_read(&leader));
+    assert!(client.is_held_back());
+
+    depose(&leader);
+
+    client.result().expect_err("the value may be stale");
+}
+
+/// Another leader may have overwritten the value between the two terms.
+#[test]
+fn a_round_of_a_later_term_does_not_confirm_a_read() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let batch = batch_with_read(&leader);
+    let mut batch_with_two_reads = batch_with_read(&leader);
+
+    depose(&leader);
+    elect(&leader, &mut link);
+
+    finish(&leader, batch).result().expect_err("the value may be stale");
+    prepare_linearizable_read(&leader.consensus, &mut batch_with_two_reads)
+        .expect_err("the batch's first read may be stale");
+}
+
+/// A write is acknowledged as soon as it is committed, which may be before it is applied.
+#[test]
+fn a_read_applies_the_committed_entries_first() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = PendingBatch::default();
+    write(&leader, b"k", &mut batch);
+    commit_all(&leader, &mut link);
+    finish(&leader, batch).result().expect("the write is committed");
+    assert_eq!(leader.consensus.store.size().keys, 0, "no thread has applied the entry");
+
+    batch_with_read(&leader);
+
+    assert_eq!(leader.consensus.store.size().keys, 1);
+}
+
+#[test]
+fn another_clients_write_is_not_revealed_before_it_is_committed() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = PendingBatch::default();
+    write(&leader, b"own", &mut batch);
+    write(&leader, b"others", &mut PendingBatch::default());
+
+    prepare_linearizable_read(&leader.consensus, &mut batch).expect("the node is the leader");
+    let copy = leader.consensus.read_unapplied(b"others", &mut batch).expect("it is not applied");
+    assert_eq!(copy.entry.expect("it is no delete").value(), Some(&b"1"[..]));
+    let client = finish(&leader, batch);
+    assert!(client.is_held_back());
+
+    // The follower confirms the read round, but takes only the entry with the batch's own write.
+    let request = link.receive_append();
+    link.acknowledge(&request, request.last_index() - 1);
+    assert!(client.is_held_back(), "the value may never be committed");
+
+    link.accept_append();
+    client.result().expect("both entries are committed");
+}
+
+#[test]
+fn the_error_of_a_read_never_mentions_a_write() {
+    for deletes_expired_key in [false, true] {
+        let (leader, _) = elected_leader(&ModelDisk::default());
+        let consensus = &leader.consensus;
+        let mut batch = PendingBatch::default();
+        let version = Version::default();
+        let expired = Record { version, key: b"k", value: Some(b"1"), expiry_ms: Some(1) };
+        consensus.store.apply_record(&expired);
+
+        if deletes_expired_key {
+            // When the leader evaluates this read, it appends a delete.
+            let mutations = vec![Mutation::Key(Operation::read(b"k", ResultKind::Flag))];
+            let request = AtomicRequest { mutations, ..AtomicRequest::default() };
+            consensus.write(&request, &mut batch).expect("the node is the leader");
+        }
+        prepare_linearizable_read(consensus, &mut batch).expect("the node is the leader");
+        consensus.seal_and_persist();
+
+        depose(&leader);
+
+        let error = finish(&leader, batch).result().expect_err("deposed").to_string();
+        assert!(!error.contains("stored") && !error.contains("outcome"), "{error}");
+    }
+}
+
+/// Starts a read on a follower. The client finishes once it may look at the store.
+fn start_follower_read(follower: &TestNode) -> TestClient<PendingBatch> {
+    TestClient::spawn(follower, |consensus| {
+        let mut batch = PendingBatch::default();
+        prepare_linearizable_read(consensus, &mut batch)?;
+        Ok(batch)
+    })
+}
+
+/// Sends the follower a heartbeat which says that a majority has confirmed `round`.
+fn confirm(follower: &TestNode, round: ReadRound) {
+    let heartbeat = append_request(round.term, FIRST_ID, FIRST_ID.index, &[]);
+    let heartbeat = AppendEntries { confirmed_read_round: round.number, ..heartbeat };
+    follower.append(&heartbeat).expect("accepted");
+}
+
+#[test]
+fn a_follower_holds_back_a_read_until_a_majority_has_confirmed_its_round() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    let client = start_follower_read(&follower);
+
+    let round = link.give_read_index(FIRST_ID.index);
+    assert!(client.is_held_back(), "the leader may have been deposed without knowing it");
+
+    confirm(&follower, round);
+    let batch = client.result().expect("the round is confirmed");
+    finish(&follower, batch).result().expect("nothing has interfered");
+}
+
+#[test]
+fn a_follower_holds_back_a_read_until_it_has_applied_the_read_index() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    let client = start_follower_read(&follower);
+    let entry = put_entry(2, FOLLOWER_TERM, "k", "1");
+
+    let round = link.give_read_index(entry.index);
+    confirm(&follower, round);
+    assert!(client.is_held_back(), "the follower lacks an acknowledged write");
+
+    let request = append_request(FOLLOWER_TERM, FIRST_ID, entry.index, &[entry]);
+    follower.append(&request).expect("accepted");
+    client.result().expect("the write is applied");
+}
+
+/// A transfer changes keys in no particular order, so a read during one could see a later write and
+/// miss an earlier one.
+#[test]
+fn each_step_of_a_state_transfer_invalidates_a_followers_read() {
+    let merge = PeerRequest::Merge(Vec::new());
+    let install = install_request(EntryId { index: 9, term: FOLLOWER_TERM });
+
+    for step in [merge, install] {
+        let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+        let client = start_follower_read(&follower);
+        let round = link.give_read_index(FIRST_ID.index);
+        confirm(&follower, round);
+        let batch = client.result().expect("the round is confirmed");
+
+        follower.begin_transfer(FOLLOWER_TERM).expect("accepted");
+        follower.request(leader_of(FOLLOWER_TERM), step).expect("accepted");
+
+        finish(&follower, batch).result().expect_err("the read may have seen half of the transfer");
+    }
+}

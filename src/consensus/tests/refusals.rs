@@ -1,0 +1,93 @@
+//! The requests of peers that must leave the node's log and store unchanged.
+
+use super::clients::{prepare_linearizable_read, set_request};
+use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
+use super::*;
+use crate::consensus::PendingBatch;
+use crate::consensus::state_machine::proposal::Proposal;
+
+const FIRST_ID: EntryId = EntryId { index: 1, term: FOLLOWER_TERM };
+
+fn forwarded_write() -> PeerRequest {
+    let mut proposal = Proposal::default();
+    proposal.push(&set_request(b"k"));
+    PeerRequest::Forward { wants_read: false, proposals: proposal.bytes().to_vec() }
+}
+
+fn last_index(node: &TestNode) -> Index {
+    node.consensus.with_proposer(|proposer| proposer.last_index_with_open())
+}
+
+/// The follower has told its client that the outcome is unknown, and may have forwarded that
+/// client's next write since. The delayed write must not overwrite that one.
+#[test]
+fn a_write_from_a_replaced_connection_is_not_appended() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let old_connection = connection_from(&hello_from(3), leader.consensus.clone());
+    let new_connection = connection_from(&hello_from(3), leader.consensus.clone());
+    let index_before = last_index(&leader);
+
+    leader.request_on(&old_connection, forwarded_write()).expect_err("the connection is fenced");
+    assert_eq!(last_index(&leader), index_before);
+
+    leader.request_on(&new_connection, forwarded_write()).expect("accepted");
+    assert_eq!(last_index(&leader), index_before + 1);
+}
+
+#[test]
+fn a_leader_that_accepts_no_writes_says_that_it_has_not_appended_a_forwarded_one() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let index_before = last_index(&leader);
+
+    let accepts_writes = || false;
+    let connection = &leader.connections[&3];
+    let reply = leader.consensus.handle_peer_request(connection, forwarded_write(), accepts_writes);
+
+    let reply = decode_reply(&forwarded_write(), &reply.expect("the node replies"));
+    assert!(matches!(reply, PeerReply::Forward(reply) if reply.appended.is_none()));
+    assert_eq!(last_index(&leader), index_before);
+}
+
+#[test]
+fn a_follower_takes_no_entries_from_the_leader_of_another_cluster() {
+    let (follower, _) = follower_of_node_2(&ModelDisk::default());
+    let stranger = Hello { cluster_id: Some(0xBAD), ..hello_from(9) };
+    let connection = connection_from(&stranger, follower.consensus.clone());
+
+    let term = FOLLOWER_TERM + 1;
+    let request = append_request(term, FIRST_ID, 2, &[put_entry(2, term, "k", "1")]);
+    let request = PeerRequest::Append(encode_append_entries(&request));
+
+    follower.request_on(&connection, request).expect_err("the logs are unrelated");
+    assert_eq!(last_index(&follower), FIRST_ID.index);
+}
+
+/// The delayed records could bring back a key whose delete the follower has applied since.
+#[test]
+fn a_follower_merges_no_records_once_it_has_committed_an_entry_since_the_transfer_began() {
+    let (follower, _) = follower_of_node_2(&ModelDisk::default());
+    follower.begin_transfer(FOLLOWER_TERM).expect("accepted");
+    let delete = delete_entry(2, FOLLOWER_TERM, "k");
+    follower.append(&append_request(FOLLOWER_TERM, FIRST_ID, 2, &[delete])).expect("accepted");
+
+    let mut records = Vec::new();
+    let version = Version::from_raft(1, 0, FOLLOWER_TERM);
+    Record { version, key: b"k", value: Some(b"old"), expiry_ms: None }.encode(&mut records);
+    let reply = follower.request(leader_of(FOLLOWER_TERM), PeerRequest::Merge(records));
+
+    reply.expect_err("the transfer is over");
+    assert_eq!(contents_of(&follower.consensus.store), Contents::new());
+}
+
+#[test]
+fn a_follower_whose_committed_entry_is_contradicted_stops_serving() {
+    let (follower, _) = follower_of_node_2(&ModelDisk::default());
+
+    let term = FOLLOWER_TERM + 1;
+    let request = append_request(term, LOG_START, 1, &[first_entry(term)]);
+    follower.append(&request).expect_err("entry 1 is committed");
+
+    assert!(follower.consensus.has_stopped_serving());
+    let read = prepare_linearizable_read(&follower.consensus, &mut PendingBatch::default());
+    assert!(read.is_err_and(|error| error.to_string().contains("diverged")));
+}
