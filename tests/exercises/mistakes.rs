@@ -61,10 +61,11 @@ fn the_table_names_a_tool_that_finds_each_mistake() {
 }
 
 #[test]
-#[ignore = "compiles ten simulations"]
+#[ignore = "compiles twelve simulations"]
 fn the_simulation_finds_mistakes_with_the_seeds_in_the_table() {
     require!(have("patch", "patch"));
-    let compiler = Compiler::with_opt_level(0);
+    // Only an optimized simulation tries all 10,000 seeds.
+    let compiler = Compiler::with_opt_level(1);
 
     for mistake in read_table() {
         let simulation = compiler.compile_simulation(&mistake.source());
@@ -79,7 +80,7 @@ fn the_simulation_finds_mistakes_with_the_seeds_in_the_table() {
     }
 }
 
-/// None of the ten mistakes depends on the simulated disk losing what was not synced.
+/// No mistake in the table depends on the simulated disk losing what was not synced.
 #[test]
 #[ignore = "compiles a simulation"]
 fn the_simulation_finds_a_missing_fsync() {
