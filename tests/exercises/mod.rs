@@ -5,6 +5,7 @@
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
+//! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
 //! `judge.rs`, and consists of the other files in this folder.
@@ -12,6 +13,7 @@
 mod lessons;
 mod mistakes;
 mod recovery;
+mod write_raft;
 
 use std::ffi::OsStr;
 use std::fmt::Debug;

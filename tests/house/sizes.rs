@@ -59,6 +59,27 @@ fn the_readme_states_the_size_of_each_lesson() {
 }
 
 #[test]
+fn the_size_of_the_raft_exercise_is_that_of_the_code_in_its_gaps() {
+    let third = read("src/book/third.rs");
+    let mut actual = 0;
+    for line in read("src/book/write_raft_gaps.txt").lines() {
+        let Some(section) = line.strip_prefix('[') else { continue };
+        if let Some(method) = crate::function_body(&third, section.trim_end_matches(']')) {
+            let body = method.lines().skip(1).map(str::trim);
+            actual += body.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+        }
+    }
+
+    let readme = read("README.md");
+    let row = readme.lines().find(|line| line.starts_with("| [Write Raft yourself]"));
+    let cells: Vec<&str> = row.expect("the row of the exercise").split(" | ").collect();
+    assert_close("in README.md, the exercise", cells[2], actual);
+
+    let page = read("src/book/write_raft.md");
+    assert_close("in write_raft.md, the exercise", word_before(&page, "lines. "), actual);
+}
+
+#[test]
 fn the_crate_page_states_the_size_of_each_module() {
     let mut module_count = 0;
     for line in read("src/lib.rs").lines() {

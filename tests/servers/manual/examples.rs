@@ -155,7 +155,8 @@ fn seconds_of_sleep(reading: &Reading) -> f64 {
 
 /// Returns whether a reading takes too much time for `cargo test`.
 fn is_slow(reading: &Reading) -> bool {
-    let compiles = reading.iter().any(|section| section.uses("rustc"));
+    let compilers = ["rustc", "src/book/write_raft.sh"];
+    let compiles = reading.iter().any(|section| compilers.iter().any(|name| section.uses(name)));
     compiles || seconds_of_sleep(reading) > SLEEP_SECONDS_MAX
 }
 

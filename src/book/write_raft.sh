@@ -1,0 +1,109 @@
+#!/usr/bin/env bash
+# Runs the exercise in src/book/write_raft.md:
+#
+#     src/book/write_raft.sh start    make my_raft/raft.rs, a copy of third.rs with gaps
+#     src/book/write_raft.sh STAGE    test that file in the simulation's stage 1, 2, 3 or 4
+#
+# The exit code is 0 on success, 1 if the stage is not passed, and 2 if the command cannot be used.
+# This script must work with bash 3.2 and the sed and grep of macOS.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+command=src/book/write_raft.sh
+gaps=src/book/write_raft_gaps.txt
+# Outside target/, which `cargo clean` deletes.
+copy=my_raft/raft.rs
+titles=("" "elect a leader" "replicate and commit" "survive lost and reordered messages"
+    "survive a loss of power")
+
+refuse() {
+    echo "$*" >&2
+    exit 2
+}
+
+# Prints the lines between `[NAME]` and the next empty line in the file of gaps.
+print_section() {
+    sed -n "/^\[$1\]\$/,/^\$/p" "$gaps" | sed -e 1d -e '/^$/d'
+}
+
+# Copies third.rs from the standard input, and replaces the documentation and the body of each method
+# that has a section in the file of gaps. It relies on rustfmt: a method ends at the first `    }`.
+cut_gaps() {
+    local method='^    fn ([a-z_]+)\(' line name documentation=""
+    while IFS= read -r line; do
+        # Hold documentation back until it is known to which item it belongs.
+        if [[ $line == "    ///"* ]]; then
+            documentation+=$line$'\n'
+            continue
+        fi
+
+        if [[ $line =~ $method ]] && grep -qxF "[${BASH_REMATCH[1]}]" "$gaps"; then
+            name=${BASH_REMATCH[1]}
+            print_section "$name" | sed 's/^/    /'
+            printf '%s\n        todo!("%s")\n    }\n' "$line" "$name"
+            while IFS= read -r line && [ "$line" != "    }" ]; do :; done
+        else
+            printf '%s%s\n' "$documentation" "$line"
+        fi
+        documentation=""
+    done
+}
+
+start() {
+    if [ -e "$copy" ] || [ -L "$copy" ]; then
+        refuse "$copy already exists, and is left as it is. To start again, move it away first."
+    fi
+
+    # The copy gets its own first paragraph, and uses the simulation where it is.
+    local text
+    text=$(
+        print_section "first paragraph" &&
+            sed -e '1,/^\/\/!$/d' -e '/^#\[path = /s|"|"../src/book/|' src/book/third.rs | cut_gaps
+    )
+
+    mkdir -p "$(dirname "$copy")"
+    set -o noclobber
+    printf '%s\n' "$text" >"$copy"
+    echo "Created $copy, with $(grep -c '^ *todo!(' "$copy") gaps. To find the first: $command 1"
+}
+
+# Explains a failure, given the output of the simulation.
+report_failure() {
+    local output=$1 place
+    if [[ $output == *$'\n'"not yet implemented"* ]]; then
+        place=$(sed -n 's/.* panicked at \(.*\):[0-9]*:$/\1/p' <<<"$output")
+        sed -n 's/^not yet implemented: \(.*\)/The next gap is `\1`./p' <<<"$output"
+        echo "The simulation has reached the todo!() at $place."
+    else
+        # Leave out the lines of Rust's test harness, which follow the line with the error.
+        sed -e '/^running 1 test$/d' -e '/^Error: "seed /,$d' -e '/^Error: /q' <<<"$output" | sed '/./,$!d'
+    fi
+}
+
+run_stage() {
+    local stage=$1 output
+    local title="Stage $stage, ${titles[$stage]}"
+    [ -f "$copy" ] || refuse "$copy does not exist yet. To create it: $command start"
+
+    # Each run has its own program, so that two terminals can run different stages at once.
+    mkdir -p target
+    build=$(mktemp -d target/write_raft.XXXXXX)
+    trap 'rm -rf "$build"' EXIT
+
+    # With overflow checks, `index - 1` panics where it is wrong, and not somewhere later.
+    rustc --edition 2024 --test -C opt-level=1 -C overflow-checks=on -o "$build/simulation" "$copy"
+
+    if output=$(STAGE=$stage "$build/simulation" --nocapture --quiet 2>&1); then
+        echo "$title: passed"
+    else
+        printf '%s: not yet\n\n' "$title"
+        report_failure "$output"
+        exit 1
+    fi
+}
+
+case "$*" in
+start) start ;;
+1 | 2 | 3 | 4) run_stage "$1" ;;
+*) refuse "usage: $command start, or $command STAGE with a stage from 1 to 4" ;;
+esac

@@ -1,0 +1,280 @@
+//! The exercise in `write_raft.md` works as its page says.
+//!
+//! Each test plays a learner in a checkout of its own. To fill a gap, it copies the method from
+//! `third.rs`, or from a variant of that file with a mistake or with other correct choices.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::Command;
+use std::{env, fs};
+
+use tempfile::TempDir;
+
+use super::{patch_third_store, read_book_file};
+use crate::common::{Output, have, repository, require, run};
+
+/// A checkout with only the sources. Its name contains a space, to test the script's quoting.
+struct Learner {
+    checkout: TempDir,
+}
+
+impl Learner {
+    fn new() -> Learner {
+        let checkout = tempfile::Builder::new().prefix("a learner ").tempdir().unwrap();
+        symlink(repository().join("src"), checkout.path().join("src")).unwrap();
+        Learner { checkout }
+    }
+
+    fn start() -> Learner {
+        let learner = Learner::new();
+        learner.run("start").success();
+        learner
+    }
+
+    /// The script, to be run from a directory other than the checkout.
+    fn script(&self) -> Command {
+        let mut script = Command::new(self.checkout.path().join("src/book/write_raft.sh"));
+        script.env_remove("SEED").env_remove("SEEDS");
+        script
+    }
+
+    fn run(&self, argument: &str) -> Output {
+        run(self.script().arg(argument), "")
+    }
+
+    fn copy_path(&self) -> PathBuf {
+        self.checkout.path().join("my_raft/raft.rs")
+    }
+
+    fn read_copy(&self) -> String {
+        fs::read_to_string(self.copy_path()).unwrap()
+    }
+
+    fn fill_gap(&self, gap: &str, body: &str) {
+        let copy = self.read_copy();
+        let todo = format!("        todo!(\"{gap}\")");
+        assert!(copy.contains(&todo), "{gap} is not a gap");
+        fs::write(self.copy_path(), copy.replace(&todo, body)).unwrap();
+    }
+
+    /// Fills the gaps that the page lists for a stage with the methods of `solution`.
+    fn fill_stage(&self, stage: usize, solution: &str) {
+        for gap in gaps_of_stage(stage) {
+            self.fill_gap(&gap, method_body(solution, &gap));
+        }
+    }
+
+    fn solve(solution: &str) -> Learner {
+        let learner = Learner::start();
+        learner.fill_stage(1, solution);
+        learner.fill_stage(2, solution);
+        learner
+    }
+
+    #[track_caller]
+    fn assert_passes(&self, stage: usize) {
+        self.run(&stage.to_string()).expect(0, &format!("Stage {stage}, …: passed\n"), "…");
+    }
+
+    #[track_caller]
+    fn assert_fails(&self, stage: usize, report: &str) {
+        let stdout = format!("Stage {stage}, …: not yet\n\n{report}");
+        self.run(&stage.to_string()).expect(1, &stdout, "…");
+    }
+}
+
+/// Reads the last column of the page's table of stages.
+fn gaps_of_stage(stage: usize) -> Vec<String> {
+    let page = read_book_file("write_raft.md");
+    let row = page.lines().find(|line| line.starts_with(&format!("| {stage} | "))).unwrap();
+    let (_, gaps) = row.rsplit_once(" | ").unwrap();
+    gaps.split('`').skip(1).step_by(2).map(String::from).collect()
+}
+
+fn method_body<'s>(source: &'s str, method: &str) -> &'s str {
+    let (_, rest) = source.split_once(&format!("    fn {method}(")).expect(method);
+    let (_signature, rest) = rest.split_once('\n').unwrap();
+    let (body, _) = rest.split_once("\n    }\n").unwrap();
+    body
+}
+
+fn third_store_with_mistake(name: &str) -> String {
+    patch_third_store(&format!("src/book/patches/mistakes/{name}.patch"))
+}
+
+fn lines_of_code(source: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = source.lines().map(str::trim_start).collect();
+    lines.retain(|line| !line.starts_with("//"));
+    lines
+}
+
+#[test]
+fn the_copy_compiles_without_warnings() {
+    let learner = Learner::start();
+
+    let mut rustc = Command::new("rustc");
+    rustc.args(["--edition=2024", "-Dwarnings", "--emit=metadata", "--out-dir"]);
+    rustc.arg(learner.checkout.path()).arg(learner.copy_path());
+
+    run(&mut rustc, "").success();
+}
+
+#[test]
+fn the_copy_is_the_third_store_without_the_gaps_that_the_page_lists() {
+    let third = read_book_file("third.rs");
+
+    let solved = Learner::solve(&third).read_copy().replace("\"../src/book/", "\"");
+
+    let solved_lines = lines_of_code(&solved);
+    assert!(solved_lines[0].starts_with("#![allow("), "{}", solved_lines[0]);
+    assert_eq!(solved_lines[1..], lines_of_code(&third));
+}
+
+#[test]
+fn each_gap_has_a_comment_with_its_stage_and_its_rule() {
+    let copy = Learner::start().read_copy();
+
+    for stage in [1, 2] {
+        for gap in gaps_of_stage(stage) {
+            let (before, _) = copy.split_once(&format!("    fn {gap}(")).expect(&gap);
+            let (_, comment) = before.rsplit_once("/// Gap of stage ").expect(&gap);
+
+            assert!(!comment.contains("todo!"), "{gap} has no comment");
+            assert!(comment.starts_with(&stage.to_string()), "{gap}: {comment}");
+            assert!(comment.contains("Figure 2") || comment.contains('§'), "{gap}: {comment}");
+        }
+    }
+}
+
+#[test]
+fn starting_again_does_not_overwrite_the_learners_work() {
+    let learner = Learner::start();
+    fs::write(learner.copy_path(), "a day's work").unwrap();
+
+    learner.run("start").expect(2, "", "my_raft/raft.rs already exists, …");
+
+    assert_eq!(learner.read_copy(), "a day's work");
+}
+
+#[test]
+fn git_ignores_the_copy() {
+    let gitignore = fs::read_to_string(repository().join(".gitignore")).unwrap();
+    assert!(gitignore.lines().any(|line| line == "/my_raft"), "{gitignore}");
+}
+
+#[test]
+fn starting_needs_only_basic_programs() {
+    let learner = Learner::new();
+    let programs = tempfile::tempdir().unwrap();
+    for name in ["bash", "dirname", "grep", "mkdir", "sed"] {
+        let path = env::var_os("PATH").unwrap();
+        let found = env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.exists());
+        symlink(found.expect(name), programs.path().join(name)).unwrap();
+    }
+
+    let output = run(learner.script().arg("start").env("PATH", programs.path()), "");
+
+    output.expect(0, "Created my_raft/raft.rs, with 16 gaps. …", "");
+}
+
+#[test]
+fn wrong_commands_are_explained() {
+    let learner = Learner::new();
+
+    learner.run("1").expect(2, "", "my_raft/raft.rs does not exist yet. To create it: … start\n");
+    for argument in ["", "0", "5", "1 2", "--help"] {
+        learner.run(argument).expect(2, "", "usage: …");
+    }
+}
+
+#[test]
+#[ignore = "compiles six simulations"]
+fn each_stage_needs_only_its_own_gaps_and_earlier_ones() {
+    let third = read_book_file("third.rs");
+    let learner = Learner::start();
+    learner.assert_fails(1, "The next gap is `start_election`.\n… at my_raft/raft.rs:…");
+
+    learner.fill_stage(1, &third);
+    learner.assert_passes(1);
+    let report = learner.run("2").stdout;
+    let names_gap = |gap: &String| report.contains(&format!("The next gap is `{gap}`."));
+    assert!(gaps_of_stage(2).iter().any(names_gap), "{report}");
+
+    learner.fill_stage(2, &third);
+    for stage in 2..=4 {
+        learner.assert_passes(stage);
+    }
+}
+
+#[test]
+#[ignore = "compiles four simulations"]
+fn a_correct_raft_with_other_choices_passes_every_stage() {
+    require!(have("patch", "patch"));
+    let learner = Learner::solve(&patch_third_store("tests/exercises/another-raft.patch"));
+
+    for stage in 1..=4 {
+        learner.assert_passes(stage);
+    }
+}
+
+#[test]
+#[ignore = "compiles three simulations"]
+fn a_raft_that_does_nothing_fails() {
+    let never_campaigns = Learner::start();
+    never_campaigns.fill_gap("start_election", "self.reset_election_timer();");
+    for stage in [1, 4] {
+        never_campaigns.assert_fails(stage, "…Progress is violated: no leader is elected.\n");
+    }
+
+    let third = read_book_file("third.rs");
+    let never_commits = Learner::solve(&third.replace(method_body(&third, "advance_commit"), ""));
+    never_commits
+        .assert_fails(2, "…Progress is violated: A leads, but does not apply PUT x 400.\n");
+}
+
+/// The real threads rely on each of these lines, although no guarantee of Figure 3 does.
+#[test]
+#[ignore = "compiles five simulations"]
+fn a_raft_that_is_safe_but_of_no_use_fails() {
+    let third = read_book_file("third.rs");
+    let without_timer = |method| {
+        let body = method_body(&third, method);
+        third.replace(body, &body.replace("self.reset_election_timer();", ""))
+    };
+
+    let cases = [
+        (without_timer("start_election"), "has not reset its timer"),
+        (without_timer("handle_append_entries"), "has not reset its timer"),
+        (third.replace("self.leader = leader;", ""), "whose field `leader` names"),
+        (third.replace("reply_to: Some(sender)", "reply_to: None"), "its client gets no reply"),
+        (third.replace("leader_commit: self.commit_index", "leader_commit: 0"), "B does not apply"),
+    ];
+    for (solution, report) in cases {
+        Learner::solve(&solution).assert_fails(2, &format!("…{report}…"));
+    }
+}
+
+#[test]
+#[ignore = "compiles four simulations"]
+fn the_last_two_stages_find_mistakes_that_the_stage_before_cannot() {
+    require!(have("patch", "patch"));
+
+    for (mistake, stage) in [("5-eager-truncation", 3), ("7-forgotten-entries", 4)] {
+        let learner = Learner::solve(&third_store_with_mistake(mistake));
+        learner.assert_passes(stage - 1);
+        learner.assert_fails(stage, "Seed …^ The promise that will be broken: … is violated: …");
+    }
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_story_on_the_page_is_that_of_a_node_that_votes_twice() {
+    require!(have("patch", "patch"));
+    let page = read_book_file("write_raft.md");
+    let (_, rest) = page.split_once("```text\n").unwrap();
+    let (story, _) = rest.split_once("```").unwrap();
+
+    let learner = Learner::solve(&third_store_with_mistake("6-two-votes"));
+
+    learner.run("1").expect(1, story, "…");
+}
