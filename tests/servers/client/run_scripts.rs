@@ -1,12 +1,13 @@
 //! `run_server.sh` and `run_client.sh`. They work from any folder and however the sources were
 //! unpacked, and they build the binary if it is out of date.
 //!
-//! Nothing is really compiled here: a test that needs a build has a fake `cargo`.
+//! The store is never compiled here: a test that needs a build has a fake `cargo`, or a package
+//! with a program of one line.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use crate::common::{
@@ -51,6 +52,56 @@ fn the_scripts_announce_a_build_and_its_requirements() {
 
     let requirement = concat!("It needs Rust ", env!("CARGO_PKG_RUST_VERSION"), " or later");
     output.expect(1, "", &format!("…Compiling kvstore…it fails\n…{requirement}…"));
+}
+
+#[test]
+fn a_failed_rebuild_does_not_blame_the_installation() {
+    let scripts = folder_with_scripts();
+    make_binary_stale(scripts.path());
+
+    let output = run_with_fake_cargo(&mut help_command(scripts.path()), "echo a typo >&2; exit 1");
+
+    let expected = "Compiling kvstore again, because its source has changed\na typo\n\
+                    The build failed. Correct the errors above, and try again\n";
+    output.expect(1, "", expected);
+}
+
+/// With Cargo's setting `build.target`, a build leaves the old `target/release/kvstore` in place.
+#[test]
+fn the_scripts_run_the_new_binary_if_cargo_builds_for_a_named_target() {
+    let scripts = folder_with_scripts();
+    make_binary_stale(scripts.path());
+    let cargo = r#"
+        built=$PWD/target/some-triple/release
+        mkdir -p "$built"
+        printf '#!/bin/sh\necho the new binary\n' >"$built/kvstore"
+        chmod +x "$built/kvstore"
+        echo '{"reason":"compiler-artifact","executable":null,"fresh":false}'
+        echo '{"reason":"compiler-artifact","executable":"'"$built"'/kvstore","fresh":false}'
+    "#;
+
+    let output = run_with_fake_cargo(&mut help_command(scripts.path()), cargo);
+
+    output.expect(0, "the new binary\n", "Compiling kvstore…");
+}
+
+#[test]
+fn the_scripts_build_a_checkout_inside_an_unrelated_workspace() {
+    let workspace = tempfile::tempdir().unwrap();
+    fs::write(workspace.path().join("Cargo.toml"), "[workspace]\n").unwrap();
+
+    let root = workspace.path().join("checkout");
+    fs::create_dir_all(root.join("src/tools")).unwrap();
+    for name in ["run_client.sh", "src/tools/compile.sh"] {
+        fs::copy(repository().join(name), root.join(name)).unwrap();
+    }
+    let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
+    fs::write(root.join("Cargo.toml"), manifest).unwrap();
+    fs::write(root.join("src/main.rs"), r#"fn main() { println!("it runs"); }"#).unwrap();
+
+    let output = run(Command::new("sh").arg("run_client.sh").current_dir(&root), "");
+
+    output.expect(0, "it runs\n", "Compiling kvstore…");
 }
 
 /// A user starts the client in a second terminal while the server's script is still compiling.
@@ -133,6 +184,12 @@ fn link_twice(scripts: &Path, name: &str) -> PathBuf {
     let relative_link = scripts.join(format!("relative_{name}"));
     symlink(absolute_name, &relative_link).unwrap();
     relative_link
+}
+
+/// Dates the last build back, as if the sources had been edited since.
+fn make_binary_stale(scripts: &Path) {
+    let marker = fs::File::options().write(true).open(scripts.join("target/last_compiled"));
+    marker.unwrap().set_modified(UNIX_EPOCH).unwrap();
 }
 
 /// Returns a command that runs `run_client.sh --help`, which needs the binary but no server.
