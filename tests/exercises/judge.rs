@@ -21,6 +21,7 @@ mod steps;
 mod supervisor;
 mod transcript;
 mod verdict;
+mod work_dir;
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -49,7 +50,7 @@ const PARSING_STEP: usize = 3;
 const USAGE: &str =
     "usage: tests/judge.sh [STEP | --sharding | --consensus] COMMAND … (see src/book/exercises.md)";
 
-/// Exits with 0 if all steps pass, 1 if a promise is broken, and 2 on a usage error.
+/// Exits with 0 if all steps pass, 1 if a promise is broken, and 2 if the judge cannot run.
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let (steps, command) = match parse_args(&args) {
@@ -61,7 +62,14 @@ fn main() -> ExitCode {
     };
 
     let judge_path = env::current_exe().expect("the judge knows its own path");
-    let work_dir = judge_path.with_extension("files");
+    let parent = judge_path.with_extension("files");
+    let work_dir = match work_dir::create(&parent) {
+        Ok(work_dir) => work_dir,
+        Err(error) => {
+            eprintln!("cannot create a directory for the nodes in {}: {error}", parent.display());
+            return ExitCode::from(2);
+        }
+    };
     run_steps(&Program { command: command.to_vec(), work_dir }, steps)
 }
 
@@ -113,6 +121,9 @@ fn run_steps(program: &Program, steps: RangeInclusive<usize>) -> ExitCode {
         print_line(&format!("   What the nodes printed: {}/node*.txt", program.work_dir.display()));
         return ExitCode::FAILURE;
     }
+
+    // No report refers to these files.
+    let _ = fs::remove_dir_all(&program.work_dir);
 
     if steps == MAIN_TRACK {
         print_line(

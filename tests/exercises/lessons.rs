@@ -57,7 +57,7 @@ fn the_judge_finds_each_mistake_in_the_fourth_store() {
         let store = compiler.compile_text(&name, &source.replace(correct, wrong));
 
         let (step, promise) = FOURTH_MISTAKES[index];
-        judge.copy_as(&name).assert_verdict(&[store], step, Expected::Fail(promise));
+        judge.assert_verdict(&[store], step, Expected::Fail(promise));
     });
 }
 
@@ -101,7 +101,7 @@ fn the_last_step_passes_only_if_sessions_are_replicated() {
         let (source, expected) = &cases[index];
         let name = format!("sessions{index}");
         let store = compiler.compile_text(&name, source);
-        judge.copy_as(&name).assert_verdict(&[store], 18, *expected);
+        judge.assert_verdict(&[store], 18, *expected);
     });
 }
 
@@ -153,7 +153,6 @@ fn each_patch_makes_the_first_store_pass_one_more_step() {
 
     in_threads(FIXES.len(), |index| {
         let fix = &FIXES[index];
-        let judge = judge.copy_as(fix.patch);
         judge.assert_verdict(&stores[index], fix.step, Expected::Fail(fix.broken_promise));
         judge.assert_verdict(&stores[index + 1], fix.step, Expected::Pass);
 

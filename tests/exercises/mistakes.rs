@@ -111,13 +111,12 @@ fn a_story_that_ends_in_a_panic_is_told_to_its_end() {
 fn the_judge_finds_mistakes_in_the_steps_in_the_table() {
     require!(have("patch", "patch"));
     let compiler = Compiler::with_opt_level(0);
-    let judge = Judge::compile(&compiler);
+    let judge = &Judge::compile(&compiler);
 
     thread::scope(|scope| {
         for mistake in read_table() {
             let Some(step) = mistake.step else { continue };
             let store = compiler.compile_text(&mistake.name, &mistake.source());
-            let judge = judge.copy_as(&mistake.name);
 
             // Which promise breaks first depends on timing: a node whose committed entries are
             // overwritten may also stop working.

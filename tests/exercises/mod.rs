@@ -19,6 +19,7 @@ use std::ffi::OsStr;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 use std::{fs, thread};
 
 use tempfile::TempDir;
@@ -175,12 +176,9 @@ impl Judge {
         Judge { path: compiler.compile("tests/exercises/judge.rs").into() }
     }
 
-    /// A judge names its working directory after its executable, so judges that run at the same
-    /// time need different names.
-    fn copy_as(&self, name: &str) -> Judge {
-        let path = self.path.with_file_name(format!("judge-{name}"));
-        fs::hard_link(&self.path, &path).unwrap();
-        Judge { path }
+    /// The directory that has a subdirectory for each run.
+    fn files_dir(&self) -> PathBuf {
+        self.path.with_extension("files")
     }
 
     fn run(&self, args: &[impl AsRef<OsStr>]) -> Output {
@@ -198,15 +196,21 @@ impl Judge {
     }
 }
 
+/// Returns the transcript whose path a report of the judge gives.
+fn read_transcript(report: &str) -> String {
+    let (_, rest) = report.split_once("The whole transcript: ").expect(report);
+    fs::read_to_string(rest.lines().next().unwrap()).unwrap()
+}
+
 /// Checks the judge's verdicts. Steps mostly wait, so each store and group of steps gets a thread.
+/// That also shows that runs of one judge do not disturb each other.
 fn assert_verdicts(compiler: &Compiler, stores: &[Store], step_groups: &[&[usize]]) {
-    let judge = Judge::compile(compiler);
+    let judge = &Judge::compile(compiler);
 
     thread::scope(|scope| {
         for &store in stores {
             let store_command = store.prepare_command(compiler);
             for &steps in step_groups {
-                let judge = judge.copy_as(&format!("{store:?}-{}", steps[0]));
                 let store_command = store_command.clone();
                 scope.spawn(move || {
                     for &step in steps {
@@ -314,7 +318,7 @@ fn reports_point_to_the_defect() {
         let Defect { correct, wrong, step, report } = DEFECTS[index];
         let name = format!("defect{index}");
         let store = compiler.compile_text(&name, &source.replace(correct, wrong));
-        judge.copy_as(&name).assert_verdict(&[store], step, Expected::Fail(report));
+        judge.assert_verdict(&[store], step, Expected::Fail(report));
     });
 }
 
@@ -338,12 +342,21 @@ fn judge_explains_failures_and_usage_errors() {
     assert!(report.contains(&last_words), "{report}");
     assert!(report.contains("In the real store: src/server/mod.rs\n"), "{report}");
 
-    let (_, rest) = report.split_once("The whole transcript: ").expect(&report);
-    let transcript = fs::read_to_string(rest.lines().next().unwrap()).unwrap();
-    assert!(transcript.contains(&last_words), "{transcript}");
+    // Another run deletes the files of old runs, but not those of this one.
+    let old_run = judge.files_dir().join("run-old");
+    fs::create_dir(&old_run).unwrap();
+    fs::File::open(&old_run).unwrap().set_modified(UNIX_EPOCH).unwrap();
 
-    let report = judge.run(&["--sharding", "false"]).stdout;
-    assert!(report.starts_with("12. Sharding: not yet"), "{report}");
+    let sharding_report = judge.run(&["--sharding", "false"]).stdout;
+    assert!(sharding_report.starts_with("12. Sharding: not yet"), "{sharding_report}");
+
+    let transcript = read_transcript(&report);
+    assert!(transcript.contains(&last_words), "{transcript}");
+    assert!(!old_run.exists());
+
+    // A run that passes leaves nothing behind.
+    judge.assert_verdict(&real_store_command("KVSTORE_RAFT=false"), 1, Expected::Pass);
+    assert_eq!(fs::read_dir(judge.files_dir()).unwrap().count(), 2);
 
     let report = judge.run(&["--consensus", "false"]).stdout;
     assert!(report.starts_with("14. A node that is cut off: not yet"), "{report}");
