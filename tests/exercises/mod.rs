@@ -275,7 +275,7 @@ struct Defect {
     report: &'static str,
 }
 
-const DEFECTS: [Defect; 4] = [
+const DEFECTS: [Defect; 5] = [
     // A restart forgets the deletes.
     Defect {
         correct: "Entry::parse(rest)",
@@ -305,10 +305,17 @@ const DEFECTS: [Defect; 4] = [
         step: 14,
         report: "does not serve a stale value",
     },
+    // A vote compares only the lengths of the logs.
+    Defect {
+        correct: "if candidate_last.term != own_last.term {",
+        wrong: "if false {",
+        step: 16,
+        report: "Any two nodes together have every acknowledged write",
+    },
 ];
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes a minute and a half"]
 fn reports_point_to_the_defect() {
     let compiler = Compiler::with_opt_level(0);
     let judge = Judge::compile(&compiler);
