@@ -31,6 +31,7 @@ use std::{env, fs};
 
 use cluster::Program;
 use steps::STEPS;
+use transcript::{Detail, format_table};
 use verdict::BrokenPromise;
 
 /// The exercises. The judge takes the step titles, the promises and the hints from this page.
@@ -136,7 +137,7 @@ fn run_steps(program: &Program, steps: RangeInclusive<usize>) -> ExitCode {
 /// Writes all events of the failed step to a file, and prints its path.
 fn save_transcript(broken: &BrokenPromise, work_dir: &Path) {
     let path = work_dir.join("transcript.txt");
-    match fs::write(&path, transcript::format_table(&broken.transcript)) {
+    match fs::write(&path, format_table(&broken.transcript, Detail::Full)) {
         Ok(()) => print_line(&format!("   The whole transcript: {}", path.display())),
         Err(error) => eprintln!("cannot save the transcript in {}: {error}", path.display()),
     }

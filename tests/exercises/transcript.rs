@@ -5,16 +5,16 @@
 //! the transcript as the history that they check for linearizability.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::cluster::NodeNumber;
+use crate::network::ConnectionId;
 use crate::verdict::{BrokenPromise, Promise};
 
 /// The most requests and lines of output that a report shows.
 const REQUESTS_SHOWN_MAX: usize = 10;
-/// The most messages between nodes that a report shows.
+/// The most messages about a key that a report shows, not counting the replies that follow them.
 const MESSAGES_SHOWN_MAX: usize = 4;
 /// The most faults and repairs that a report shows.
 const ACTIONS_SHOWN_MAX: usize = 10;
@@ -25,7 +25,7 @@ const SHOWN_CHARS_MAX: usize = 70;
 /// A time, in microseconds since the step began.
 pub type Micros = u64;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Event {
     pub start: Micros,
     pub end: Micros,
@@ -34,16 +34,45 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub enum EventKind {
     /// A client's request. If there was no reply, `reply` gives the reason in parentheses.
-    Request { request: String, reply: String },
-    /// A line that the node received from another node.
-    PeerMessage(String),
+    Request {
+        request: String,
+        reply: String,
+    },
+    PeerMessage(PeerMessage),
     /// A fault that the judge injected, or a repair such as a restart.
     Action(String),
-    /// Why the node did not start, such as a line that it printed.
+    /// Why the node is not running, such as a line that it printed.
     Note(String),
+}
+
+/// A line on a connection that another node has opened to this one.
+#[derive(Clone, PartialEq)]
+pub struct PeerMessage {
+    /// The judge does not know which node is at the other end. But this number tells the senders
+    /// apart, and shows which reply belongs to whom.
+    pub connection: ConnectionId,
+    pub transit: Transit,
+    pub line: String,
+}
+
+/// Which way a [`PeerMessage`] went.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Transit {
+    Request,
+    Reply,
+    /// A reply that the judge has dropped.
+    LostReply,
+}
+
+/// How much of a long text a table shows.
+#[derive(Clone, Copy)]
+pub enum Detail {
+    /// For the terminal: at most [`SHOWN_CHARS_MAX`] characters.
+    Shortened,
+    Full,
 }
 
 impl EventKind {
@@ -53,10 +82,30 @@ impl EventKind {
             // This also selects a request without a key, such as `DBSIZE`, by its name.
             EventKind::Request { request, .. } => request.split(' ').any(|arg| keys.contains(&arg)),
             // The learner chooses the format of these messages, so look for the key anywhere.
-            EventKind::PeerMessage(line) => keys.iter().any(|key| contains_key(line, key)),
+            EventKind::PeerMessage(message) => {
+                keys.iter().any(|key| contains_key(&message.line, key))
+            }
             EventKind::Note(_) => true,
             // A report adds these separately, so that requests cannot crowd them out.
             EventKind::Action(_) => false,
+        }
+    }
+
+    fn describe(&self, detail: Detail) -> String {
+        match self {
+            EventKind::Request { request, reply } => {
+                // Shorten the two separately, so that a long request cannot hide its reply.
+                format!("{} ─► {}", shorten(request, detail), shorten(reply, detail))
+            }
+            EventKind::PeerMessage(PeerMessage { connection, transit, line }) => {
+                let line = shorten(line, detail);
+                match transit {
+                    Transit::Request => format!("receives on #{connection}: {line}"),
+                    Transit::Reply => format!("replies on #{connection}: {line}"),
+                    Transit::LostReply => format!("replies on #{connection}: {line} (lost)"),
+                }
+            }
+            EventKind::Action(text) | EventKind::Note(text) => text.clone(),
         }
     }
 }
@@ -70,19 +119,6 @@ fn contains_key(line: &str, key: &str) -> bool {
             ends_with_digit && rest.starts_with(|next: char| next.is_ascii_digit());
         !is_longer_number
     })
-}
-
-impl fmt::Display for EventKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EventKind::Request { request, reply } => {
-                // Shorten the two separately, so that a long request cannot hide its reply.
-                write!(f, "{} ─► {}", shorten(request), shorten(reply))
-            }
-            EventKind::PeerMessage(line) => write!(f, "receives {line}"),
-            EventKind::Action(text) | EventKind::Note(text) => f.write_str(text),
-        }
-    }
 }
 
 /// A list of events to which any thread can add. Clones share the list.
@@ -145,7 +181,12 @@ impl Transcript {
         for event in self.events_about(keys).into_iter().rev() {
             // Keep only the last of a node's repeated events. Otherwise, polling a key would crowd
             // out the writes that explain its value.
-            if !seen.insert((event.node, event.kind.to_string())) {
+            let text = match &event.kind {
+                // A store may use a new connection for each repetition.
+                EventKind::PeerMessage(message) => message.line.clone(),
+                other => other.describe(Detail::Shortened),
+            };
+            if !seen.insert((event.node, text)) {
                 continue;
             }
             match event.kind {
@@ -156,9 +197,30 @@ impl Transcript {
 
         requests.truncate(REQUESTS_SHOWN_MAX);
         messages.truncate(MESSAGES_SHOWN_MAX);
-        let mut evidence = [requests, messages].concat();
+        let replies = self.replies_after(&messages, keys);
+
+        let mut evidence = [replies, requests, messages].concat();
         evidence.reverse();
         self.report_events(promise, evidence, expected)
+    }
+
+    /// Returns the replies that come next after these messages, each on the same connection. A
+    /// reply that names one of the keys is left out, because it counts as a message about that key.
+    fn replies_after(&self, messages: &[Event], keys: &[&str]) -> Vec<Event> {
+        let mut replies = Vec::new();
+        let mut unanswered = HashSet::new();
+
+        for event in self.events() {
+            let EventKind::PeerMessage(message) = &event.kind else { continue };
+            if message.transit == Transit::Request {
+                if messages.contains(&event) {
+                    unanswered.insert(message.connection);
+                }
+            } else if unanswered.remove(&message.connection) && !event.kind.is_relevant_to(keys) {
+                replies.push(event);
+            }
+        }
+        replies
     }
 
     /// Builds the report for a broken promise from these events, and the faults that preceded them.
@@ -186,13 +248,13 @@ impl Transcript {
 }
 
 /// Formats events as a table, with one line for each.
-pub fn format_table(events: &[Event]) -> String {
+pub fn format_table(events: &[Event], detail: Detail) -> String {
     let mut table = String::from("   from     to       node  event\n");
     for event in events {
         let start_secs = event.start as f64 / 1e6;
         let end_secs = event.end as f64 / 1e6;
         let node = event.node.map_or("all".into(), |node| node.to_string());
-        let text = escape_control_chars(&event.kind.to_string());
+        let text = escape_control_chars(&event.kind.describe(detail));
         table += &format!("   {start_secs:<7.4}  {end_secs:<7.4}  {node:<4}  {text}\n");
     }
     table
@@ -212,10 +274,10 @@ fn escape_control_chars(text: &str) -> String {
 }
 
 /// Cuts a long text, and marks the cut with `…`.
-pub fn shorten(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.into(),
+fn shorten(text: &str, detail: Detail) -> String {
+    match (detail, text.char_indices().nth(SHOWN_CHARS_MAX)) {
+        (Detail::Shortened, Some((end, _))) => format!("{}…", &text[..end]),
+        _ => text.into(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::EXERCISES_PAGE;
-use crate::transcript::{Event, format_table};
+use crate::transcript::{Detail, Event, format_table};
 
 /// The result of a step, or of one check within it.
 pub type Verdict = Result<(), BrokenPromise>;
@@ -112,7 +112,7 @@ impl fmt::Display for BrokenPromise {
         let row = self.promise.hint_row();
         writeln!(f, "   The promise: {}\n", row.promise)?;
 
-        writeln!(f, "{}", format_table(&self.evidence))?;
+        writeln!(f, "{}", format_table(&self.evidence, Detail::Shortened))?;
         writeln!(f, "   Expected: {}\n", self.expected)?;
         writeln!(f, "   Hint: {}", row.hint)?;
 
