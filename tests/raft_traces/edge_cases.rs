@@ -3,7 +3,7 @@
 use kvstore::command::operation::Operation;
 use kvstore::consensus::state_machine::transfer::StateTransfer;
 use kvstore::peers::requests::PeerRequest;
-use kvstore::raft::{MemberChange, WaitOutcome};
+use kvstore::raft::{AppendOutcome, MemberChange, WaitOutcome};
 
 use crate::cluster::{Cluster, append_entries, entry_id};
 
@@ -26,6 +26,24 @@ fn a_voter_compares_only_the_last_entries() {
     let mut cluster = Cluster::with_logs(&["1 1 2", "1 2 2", "1"]);
 
     assert!(cluster.time_out(1).request_vote(1, 2));
+}
+
+/// Node 1 was the leader of term 2. Its request passes the consistency check, so only the term
+/// keeps it from replacing node 2's entry of term 3, which may be committed.
+#[test]
+fn a_follower_rejects_append_entries_from_an_earlier_term() {
+    let mut cluster = Cluster::with_logs(&["1 2", "1 3", "1 3"]);
+    let timeout_ms = cluster.wait(1).timeout_ms(2);
+    let leader_commit = 1;
+
+    let request = append_entries(2, entry_id(1, 1), &[2], leader_commit);
+    let reply = cluster.receive(1, 2, &request).unwrap();
+
+    assert_eq!(reply.outcome, AppendOutcome::StaleTerm);
+    assert_eq!(reply.term, 3, "the reply must tell the old leader to step down");
+    assert_eq!(cluster.log_terms(2), "1 3");
+    assert_eq!(cluster.node(2).leader(), None);
+    assert_eq!(cluster.timeout_ms(2), timeout_ms, "the request must not put off an election");
 }
 
 /// After entry 2, the follower's log may differ from the leader's, and here it does.
