@@ -32,7 +32,7 @@ mod timeouts;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use runner::ScriptRunner;
+use runner::run_script;
 
 fn scripts_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft_traces/scripts")
@@ -45,8 +45,8 @@ macro_rules! scripts {
 
         $(
             #[test]
-            fn $test() -> std::io::Result<()> {
-                goldenscript::run(&mut ScriptRunner::default(), scripts_directory().join($file))
+            fn $test() {
+                run_script(&scripts_directory().join($file));
             }
         )*
     };

@@ -1,7 +1,7 @@
 //! Runs a script on a [`Cluster`], and prints what happens.
 //!
-//! `goldenscript` parses the script, calls [`ScriptRunner::run`] for each command, and compares the
-//! output with the one in the file. That comparison only shows that nothing has changed. Whether
+//! `goldenscript` parses the script, and calls [`ScriptRunner::run`] for each command. `script`
+//! compares the output with the one in the file, which only shows that nothing has changed. Whether
 //! the output is *right* is checked by `safety` after each command, even while recording.
 
 mod clients;
@@ -9,10 +9,12 @@ mod command;
 mod messages;
 mod notation;
 mod safety;
+mod script;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::mem;
+use std::panic::{self, AssertUnwindSafe};
 
 use goldenscript::Context;
 use kvstore::command::operation::Operation;
@@ -24,10 +26,11 @@ use clients::WaitingClient;
 use command::{Command, NodeName};
 use notation::NodeState;
 use safety::SafetyChecker;
+pub use script::run_script;
 
 /// The state of one script.
 #[derive(Default)]
-pub struct ScriptRunner {
+struct ScriptRunner {
     cluster: Cluster,
     safety: SafetyChecker,
     /// The request of the last `send` from each leader to each follower.
@@ -42,26 +45,52 @@ pub struct ScriptRunner {
 }
 
 impl goldenscript::Runner for ScriptRunner {
-    type Command = Command;
+    // Not yet a `Command`, so that a failure can show the line as the script has it.
+    type Command = goldenscript::Command;
 
-    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
-        self.execute(command);
-        self.print_changes();
+    fn run(&mut self, line: &Self::Command, _: &Context) -> Result<String, Box<dyn Error>> {
+        let command = Command::try_from(line)?;
+
+        if let Err(reason) = self.execute_and_check(&command) {
+            let output = self.output.join("\n");
+            let nodes = self.describe_nodes();
+            return Err(format!(
+                "{reason}\n\nThe command:\n    {line}\n\nIts output so far:\n{output}\n\n\
+                 The nodes:\n{nodes}"
+            )
+            .into());
+        }
         Ok(mem::take(&mut self.output).join("\n"))
     }
 
-    fn end_command(&mut self, _: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
+    fn end_command(
+        &mut self,
+        _: &Self::Command,
+        context: &Context,
+    ) -> Result<String, Box<dyn Error>> {
         // With `!`, goldenscript would record a failed assertion of the core as expected output.
         if context.fail {
             return Err("these scripts may not expect a command to fail".into());
         }
-
-        self.safety.check(&self.cluster)?;
         Ok(String::new())
     }
 }
 
 impl ScriptRunner {
+    /// Fails if the command panics, or leaves the cluster in an unsafe state.
+    fn execute_and_check(&mut self, command: &Command) -> Result<(), String> {
+        // A panic may leave the cluster half changed, but then it is only printed.
+        let execution = AssertUnwindSafe(|| {
+            self.execute(command);
+            self.print_changes();
+        });
+        if panic::catch_unwind(execution).is_err() {
+            return Err("it has panicked, with the message above".into());
+        }
+
+        self.safety.check(&self.cluster)
+    }
+
     fn execute(&mut self, command: &Command) {
         let cluster = &mut self.cluster;
         match command {
@@ -179,6 +208,17 @@ impl ScriptRunner {
             *printed = state;
         }
         self.reply_to_clients();
+    }
+
+    /// Returns the whole state of all nodes, for the explanation of a failure.
+    fn describe_nodes(&self) -> String {
+        let mut description = String::new();
+        for id in self.cluster.ids() {
+            let state = NodeState::of(&self.cluster, id);
+            description += &format!("    n{id} {}\n", state.raft);
+            description += &format!("       {} {}\n", state.members, state.store);
+        }
+        description
     }
 
     fn print_status(&mut self) {
