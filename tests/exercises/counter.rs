@@ -14,6 +14,7 @@ use crate::client::{Client, NOT_CONNECTED, Protocol};
 use crate::cluster::{Cluster, NodeNumber, Program, RECOVERY_TIMEOUT, RETRY_INTERVAL};
 use crate::steps::start_replicated_cluster;
 use crate::supervisor::exit_unless_pausing_works;
+use crate::symptoms::find_swapped_reply;
 use crate::transcript::{Event, EventKind, Transcript};
 use crate::verdict::{BrokenPromise, Promise, Verdict};
 
@@ -173,7 +174,9 @@ impl Workload<'_> {
             Fault::Pause => self.cluster.pause(node),
         }
 
-        self.wait_for_progress()?;
+        let is_node_missing = !matches!(fault, Fault::None);
+        let promise = if is_node_missing { Promise::Availability } else { Promise::Progress };
+        self.wait_for_progress(promise)?;
 
         match fault {
             Fault::None => {}
@@ -200,19 +203,16 @@ impl Workload<'_> {
     }
 
     /// Waits at least two seconds, and until [`INCREMENTS_PER_FAULT`] more increments succeeded.
-    fn wait_for_progress(&self) -> Verdict {
+    fn wait_for_progress(&self, promise: Promise) -> Verdict {
         let target = self.acked_count.load(Ordering::Relaxed) + INCREMENTS_PER_FAULT;
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
 
         sleep(Duration::from_secs(2));
         while self.acked_count.load(Ordering::Relaxed) < target {
             if Instant::now() >= deadline {
-                let transcript = &self.cluster.transcript;
-                return Err(transcript.report(
-                    Promise::Availability,
-                    &[KEY],
-                    "more successful increments",
-                ));
+                self.cluster.record_exited_nodes();
+                let expected = "more successful increments";
+                return Err(self.cluster.transcript.report(promise, &[KEY], expected));
             }
             sleep(Duration::from_millis(10));
         }
@@ -279,6 +279,11 @@ pub fn check_history(transcript: &Transcript, key: &str, promise: Promise) -> Ve
     }
     if history.check().is_ok() {
         return Ok(());
+    }
+
+    // If replies reach the wrong clients, the numbers say nothing about the counter itself.
+    if let Some(broken) = find_swapped_reply(transcript, &failed) {
+        return Err(broken);
     }
 
     // The checker's own explanation is too general for a learner, so look for a simple one.

@@ -10,6 +10,7 @@ use crate::cluster::{Cluster, Program};
 use crate::consensus::start_led_by_node_1;
 use crate::counter::try_each_node;
 use crate::network::NetworkFault;
+use crate::symptoms::report_no_progress;
 use crate::verdict::{Promise, Verdict};
 
 const KEY: &str = "visits";
@@ -102,10 +103,14 @@ fn check_replies(cluster: &Cluster, request: &Request) -> Verdict {
     });
 
     let retried = try_each_node(cluster, |client| client.request(&request.line).parse().ok());
-    if retried != Some(request.expected) || numbers.iter().any(|number| *number != request.expected)
-    {
-        let expected = format!("{} in reply to {}", request.expected, request.line);
+    numbers.extend(retried);
+
+    let expected = format!("{} in reply to {}", request.expected, request.line);
+    if numbers.iter().any(|number| *number != request.expected) {
         return Err(cluster.transcript.report(Promise::ExactlyOnce, &[KEY], &expected));
+    }
+    if retried.is_none() {
+        return Err(report_no_progress(cluster, &[KEY], &expected));
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ mod network;
 mod sharding;
 mod steps;
 mod supervisor;
+mod symptoms;
 mod transcript;
 mod verdict;
 mod work_dir;

@@ -2,6 +2,7 @@
 //!
 //! - The judge gives the known verdicts on the four single-file stores and on the real store, and
 //!   its reports point to the defect: this file.
+//! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
@@ -10,6 +11,7 @@
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
 //! `judge.rs`, and consists of the other files in this folder.
 
+mod hints;
 mod lessons;
 mod mistakes;
 mod recovery;

@@ -4,7 +4,7 @@
 //! faults that preceded them. The whole transcript is saved in a file. The counter steps also use
 //! the transcript as the history that they check for linearizability.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -18,6 +18,10 @@ const REQUESTS_SHOWN_MAX: usize = 10;
 const MESSAGES_SHOWN_MAX: usize = 4;
 /// The most faults and repairs that a report shows.
 const ACTIONS_SHOWN_MAX: usize = 10;
+
+/// How many of the latest messages between nodes are kept. Two nodes that reject each other's
+/// messages in a loop can send thousands each second.
+const MESSAGES_KEPT_MAX: usize = 100_000;
 
 /// The most characters of a request, a reply or a message between nodes that a report shows.
 const SHOWN_CHARS_MAX: usize = 70;
@@ -125,7 +129,15 @@ fn contains_key(line: &str, key: &str) -> bool {
 #[derive(Clone)]
 pub struct Transcript {
     started_at: Instant,
-    events: Arc<Mutex<Vec<Event>>>,
+    events: Arc<Mutex<Events>>,
+}
+
+#[derive(Default)]
+struct Events {
+    /// The latest messages between nodes.
+    messages: VecDeque<Event>,
+    /// All other events. The checks need every request.
+    others: Vec<Event>,
 }
 
 impl Transcript {
@@ -156,12 +168,25 @@ impl Transcript {
     }
 
     fn push(&self, event: Event) {
-        self.events.lock().unwrap().push(event);
+        let mut events = self.events.lock().unwrap();
+        if !matches!(event.kind, EventKind::PeerMessage(_)) {
+            events.others.push(event);
+            return;
+        }
+
+        events.messages.push_back(event);
+        if events.messages.len() > MESSAGES_KEPT_MAX {
+            events.messages.pop_front();
+        }
     }
 
     /// Returns all events, ordered by their start.
     pub fn events(&self) -> Vec<Event> {
-        let mut events = self.events.lock().unwrap().clone();
+        let locked = self.events.lock().unwrap();
+        let mut events: Vec<Event> =
+            locked.others.iter().chain(&locked.messages).cloned().collect();
+        drop(locked);
+
         events.sort_by_key(|event| event.start);
         events
     }
@@ -243,7 +268,7 @@ impl Transcript {
 
         evidence.extend(actions);
         evidence.sort_by_key(|event| event.start);
-        BrokenPromise { promise, expected: expected.into(), evidence, transcript }
+        BrokenPromise { promise, has_hint: true, expected: expected.into(), evidence, transcript }
     }
 }
 

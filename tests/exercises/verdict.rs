@@ -9,7 +9,7 @@ use crate::transcript::{Detail, Event, format_table};
 pub type Verdict = Result<(), BrokenPromise>;
 
 /// A property that the judge checks. Each has a row in the table of hints in `exercises.md`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub enum Promise {
     Listens,
     LineProtocol,
@@ -39,6 +39,9 @@ pub enum Promise {
     LogRepair,
     AtMostOnce,
     ExactlyOnce,
+    SurvivesHealing,
+    OwnReply,
+    Progress,
 }
 
 /// The cells of a row in the table of hints.
@@ -74,12 +77,15 @@ impl Promise {
             Promise::Redundancy => "Every key",
             Promise::WriteQuorum => "A write is acknowledged",
             Promise::ReadQuorum => "A read never",
-            Promise::NoStaleRead => "A node that is cut off",
+            Promise::NoStaleRead => "A node does not serve",
             Promise::LeaderCompleteness => "Any two nodes",
             Promise::CommitOnMajority => "A leader acknowledges",
             Promise::LogRepair => "A write that only",
             Promise::AtMostOnce => "Each request",
             Promise::ExactlyOnce => "A repeated request",
+            Promise::SurvivesHealing => "A write that was acknowledged",
+            Promise::OwnReply => "A client gets",
+            Promise::Progress => "While a majority",
         }
     }
 
@@ -99,12 +105,20 @@ impl Promise {
 /// A promise that the program has broken. Its `Display` is the report for the learner.
 pub struct BrokenPromise {
     pub promise: Promise,
+    /// False if the symptom fits unrelated causes, so that the promise's hint could mislead.
+    pub has_hint: bool,
     /// What the judge expected instead of what it saw.
     pub expected: String,
     /// The events that show the failure, oldest first.
     pub evidence: Vec<Event>,
     /// All events of the step, oldest first.
     pub transcript: Vec<Event>,
+}
+
+impl BrokenPromise {
+    pub fn without_hint(self) -> BrokenPromise {
+        BrokenPromise { has_hint: false, ..self }
+    }
 }
 
 impl fmt::Display for BrokenPromise {
@@ -114,6 +128,9 @@ impl fmt::Display for BrokenPromise {
 
         writeln!(f, "{}", format_table(&self.evidence, Detail::Shortened))?;
         writeln!(f, "   Expected: {}\n", self.expected)?;
+        if !self.has_hint {
+            return write!(f, "   No hint: these replies do not show what the cause is.");
+        }
         writeln!(f, "   Hint: {}", row.hint)?;
 
         // Where the real store has no solution, or a long one, the row names a file of the manual.

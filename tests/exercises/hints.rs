@@ -1,0 +1,108 @@
+//! The judge's hint follows from the symptom, and not from the step in which it appears.
+//!
+//! Each test gives one read a different wrong reply: that of `colour` at the end of step 14, after
+//! the network has healed. Real bugs cause the same symptoms, but not in every run.
+
+use std::thread;
+
+use super::{Compiler, Judge, read_book_file, read_transcript};
+
+/// An addition to the state machine of `third.rs`. It gives the reply that `$REPLY` names until the
+/// store has `$UNTIL_KEYS` keys. The step itself writes three.
+const WRONG_READ: &str = r#"
+    ["GET", "colour"] if store.len() < std::env::var("UNTIL_KEYS").unwrap().parse().unwrap() => {
+        std::env::var("REPLY").unwrap()
+    }
+"#;
+
+struct Case {
+    reply: &'static str,
+    until_keys: usize,
+    promise: &'static str,
+    /// The start of the hint, if the report must have one.
+    hint: Option<&'static str>,
+}
+
+const FOREVER: usize = usize::MAX;
+
+const CASES: [Case; 6] = [
+    Case {
+        reply: "ERROR: busy",
+        until_keys: FOREVER,
+        promise: "While a majority of the nodes can communicate",
+        hint: Some("The requests were refused"),
+    },
+    Case {
+        reply: "OK",
+        until_keys: FOREVER,
+        promise: "A client gets the reply to its own request",
+        hint: Some("This reply fits another request"),
+    },
+    // The value of another key.
+    Case {
+        reply: "apple",
+        until_keys: FOREVER,
+        promise: "A client gets the reply to its own request",
+        hint: Some("This reply fits another request"),
+    },
+    Case {
+        reply: "None",
+        until_keys: FOREVER,
+        promise: "A client gets the reply to its own request",
+        hint: None,
+    },
+    Case {
+        reply: "NOT_FOUND",
+        until_keys: 4,
+        promise: "A node does not serve a stale value",
+        hint: Some("A follower may be behind"),
+    },
+    Case {
+        reply: "NOT_FOUND",
+        until_keys: FOREVER,
+        promise: "A write that was acknowledged during a partition",
+        hint: Some("The write vanished"),
+    },
+];
+
+#[test]
+#[ignore = "takes a minute and a half"]
+fn the_hint_follows_from_the_symptom() {
+    let compiler = Compiler::with_opt_level(0);
+    let judge = Judge::compile(&compiler);
+
+    let correct_read = r#"["GET", key] =>"#;
+    let source = read_book_file("third.rs");
+    assert_eq!(source.matches(correct_read).count(), 1);
+    let source = source.replace(correct_read, &format!("{WRONG_READ} {correct_read}"));
+    let store = compiler.compile_text("symptoms", &source);
+
+    thread::scope(|scope| {
+        for case in &CASES {
+            scope.spawn(|| check_report(&judge, &store, case));
+        }
+    });
+}
+
+fn check_report(judge: &Judge, store: &str, case: &Case) {
+    let reply = format!("REPLY={}", case.reply);
+    let until_keys = format!("UNTIL_KEYS={}", case.until_keys);
+
+    let report = judge.run(&["14", "env", &reply, &until_keys, store]).stdout;
+
+    assert!(report.contains(&format!("The promise: {}", case.promise)), "{reply}: {report}");
+    match case.hint {
+        Some(hint) => assert!(report.contains(&format!("Hint: {hint}")), "{reply}: {report}"),
+        None => assert!(report.contains("No hint") && !report.contains("Hint:"), "{report}"),
+    }
+    assert_shows_a_granted_vote(&read_transcript(&report));
+}
+
+/// The third store asks for a vote with `VOTE …`, and grants it with `TERM YES`.
+fn assert_shows_a_granted_vote(transcript: &str) {
+    let grant = transcript.lines().find(|line| line.ends_with(" YES")).expect(transcript);
+    let (_, rest) = grant.split_once("replies on ").expect(grant);
+    let (connection, _) = rest.split_once(": ").expect(grant);
+
+    assert!(transcript.contains(&format!("receives on {connection}: VOTE ")), "{transcript}");
+}
