@@ -95,7 +95,7 @@ fn a_node_that_rejoins_with_a_new_id_each_time_does_not_fill_the_membership() {
 
 /// Has node 1, the only voter, add a learner and commit that change.
 fn join(cluster: &mut Cluster, id: u64, address: &str) -> Result<(), String> {
-    cluster.node_mut(1).change_members(&MemberChange::Join { id, address: address.into() })?;
+    cluster.change_members(1, &MemberChange::Join { id, address: address.into() })?;
     cluster.sync_and_apply(1);
     Ok(())
 }

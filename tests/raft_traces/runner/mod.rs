@@ -180,7 +180,7 @@ impl ScriptRunner {
     }
 
     fn change_members(&mut self, leader: NodeName, change: &MemberChange) {
-        let line = match self.cluster.node_mut(leader.0).change_members(change) {
+        let line = match self.cluster.change_members(leader.0, change) {
             Ok(index) => format!("{leader} accepts: final once index {index} is committed"),
             Err(reason) => format!("{leader} refuses: {reason}"),
         };
