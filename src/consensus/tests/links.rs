@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::consensus::link_protocol::RaftLinkProtocol;
+use crate::locks::lock;
 use crate::peers::identity::LinkId;
 use crate::peers::link_protocol::{LinkProtocol, Step};
 use crate::peers::raft_messages::{AppendedRange, ForwardReply, ReadIndex};
@@ -20,6 +21,7 @@ pub(super) const FOLLOWER_TERM: Term = 2;
 /// The connection from the node under test to one peer.
 pub(super) struct TestLink {
     protocol: RaftLinkProtocol,
+    handle: Arc<PeerHandle>,
     peer: NodeId,
     /// The request that awaits the peer's reply.
     in_flight: Vec<PeerRequest>,
@@ -28,12 +30,19 @@ pub(super) struct TestLink {
 /// The node's end.
 impl TestLink {
     pub(super) fn connect(node: &TestNode, peer: NodeId) -> TestLink {
-        let handle = Arc::new(PeerHandle::new(LinkId(1), ""));
+        let link_id = LinkId(peer);
+        let handle = Arc::new(PeerHandle::new(link_id, ""));
         handle.set_connected(&hello_from(peer));
+        lock(&node.consensus.links).insert(link_id, Arc::clone(&handle));
 
-        let mut protocol = RaftLinkProtocol::new(Arc::clone(&node.consensus), handle);
+        let mut protocol = RaftLinkProtocol::new(Arc::clone(&node.consensus), Arc::clone(&handle));
         protocol.on_handshake(LINK_TIME_MS, &hello_from(peer));
-        TestLink { protocol, peer, in_flight: Vec::new() }
+        TestLink { protocol, handle, peer, in_flight: Vec::new() }
+    }
+
+    /// Returns whether the node has woken the link's thread since the last call.
+    pub(super) fn take_wake_up(&self) -> bool {
+        self.handle.waker.receiver.try_recv().is_ok()
     }
 
     /// Waits until the node sends a request, and returns it.
