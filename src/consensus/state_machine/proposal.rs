@@ -2,7 +2,7 @@
 //!
 //! A client of follower B pipelines three `SET`s. Only the leader can append them to the log, so B
 //! encodes them as one *proposal* and forwards it (dissertation §6.2). One `PEER FORWARD` carries
-//! the proposals of many connections, back to back. The leader's own clients use the same encoding.
+//! the proposals of many connections, back to back.
 //!
 //! ```text
 //! proposal   len u32, requests
