@@ -13,7 +13,7 @@ use std::fmt::Display;
 use super::Node;
 use crate::command::empty_key_error;
 use crate::command::operation::{Mutation, Operation};
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, NOT_STORED, Result};
 
 impl Node {
     /// Decides whether the node accepts a request with these mutations.
@@ -68,7 +68,7 @@ impl Node {
 
     #[inline]
     fn check_not_stopping(&self) -> Result<()> {
-        self.stop.check(Code::ClusterDown, "not stored")
+        self.stop.check(Code::ClusterDown, NOT_STORED)
     }
 
     /// Fails if the log is read-only, which it is after a disk error.
@@ -77,7 +77,7 @@ impl Node {
         if let Some(log) = self.log()
             && let Some(reason) = log.read_only_reason()
         {
-            return Err(read_only_error(Code::ClusterDown, reason, "not stored"));
+            return Err(read_only_error(Code::ClusterDown, reason, NOT_STORED));
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Node {
             && let Some(reason) = log.read_only_reason()
             && !log.is_disk_full()
         {
-            return Err(read_only_error(Code::ClusterDown, reason, "not stored"));
+            return Err(read_only_error(Code::ClusterDown, reason, NOT_STORED));
         }
         Ok(())
     }

@@ -47,7 +47,7 @@ pub struct CommitDependencies {
     #[deprecated(since = "0.6.0", note = "use `ConnectionState::set_allows_stale_reads`")]
     pub is_read_only: bool,
     /// Whether the connection has ever written, for `WAIT`. It is kept from batch to batch.
-    pub(crate) has_written: bool,
+    pub(crate) has_ever_written: bool,
     /// What the current request has done. It is reset for each request, and not by a commit.
     pub(super) effect: Effect,
     /// The position up to which the log must be as durable as the fsync policy promises.
@@ -117,7 +117,7 @@ impl CommitDependencies {
     pub(crate) fn mark_written(&mut self, source: WriteSource) {
         self.write_source = self.write_source.max(source);
         if source == WriteSource::Client {
-            self.has_written = true;
+            self.has_ever_written = true;
             self.effect.record_write();
         }
     }
@@ -153,7 +153,7 @@ impl CommitDependencies {
     pub(super) fn take(&mut self) -> Self {
         let next = CommitDependencies {
             is_read_only: self.is_read_only,
-            has_written: self.has_written,
+            has_ever_written: self.has_ever_written,
             effect: self.effect,
             ..CommitDependencies::default()
         };
