@@ -172,8 +172,15 @@ fn an_excerpt_of_a_renamed_function_is_reported() {
 fn every_name_in_the_text_occurs_in_the_source() {
     let mut source = String::new();
     for path in find_files("src", &[".rs"]) {
+        let code = read(&path);
         if !is_test_file(&path) {
-            source += &read(&path);
+            source += &code;
+            continue;
+        }
+
+        // Of a file of tests, only the names of the tests count.
+        for test in code.split("#[test]\n").skip(1) {
+            source += test.lines().next().unwrap_or_default();
         }
     }
     let known_names: BTreeSet<&str> =

@@ -1,0 +1,99 @@
+//! Checks the tables in the module documentation that list the functions on a request's path.
+//!
+//! A row names a function and its file. Its caller is the nearest row above it that is indented
+//! less. A table that no longer matches the code would lead a reader astray, so each function must
+//! be in its file, and its caller must mention it.
+
+use std::path::Path;
+
+use super::sources::read;
+use super::{function_body, indentation};
+
+struct CallTableRow {
+    /// The row's indentation.
+    depth: usize,
+    function: String,
+    /// The file as the table names it, relative to the directory of the table's own file.
+    file: String,
+    body: String,
+}
+
+#[test]
+fn the_table_of_the_put_path_matches_the_code() {
+    let tables = read_call_tables("src/lib.rs");
+    assert_eq!(tables.len(), 1);
+    assert_callers_match(&tables[0]);
+
+    let lib = read("src/lib.rs");
+    for CallTableRow { file, .. } in &tables[0] {
+        let link = format!("[{file}](../src/kvstore/{file}.html)");
+        assert!(lib.contains(&link), "the list below the table in lib.rs lacks {link}");
+    }
+}
+
+#[test]
+fn the_tables_of_a_write_and_a_read_in_raft_mode_match_the_code() {
+    let tables = read_call_tables("src/consensus/mod.rs");
+    assert_eq!(tables.len(), 2);
+
+    for table in &tables {
+        assert_callers_match(table);
+    }
+}
+
+fn assert_callers_match(rows: &[CallTableRow]) {
+    assert!(rows.len() > 10, "the table has only {} rows", rows.len());
+
+    for (index, row) in rows.iter().enumerate() {
+        let Some(caller) = rows[..index].iter().rfind(|above| above.depth < row.depth) else {
+            continue;
+        };
+
+        // Skip the caller's own name, which may be the same as that of the function it calls.
+        let body = &caller.body[caller.function.len()..];
+        let is_called = body.contains(&format!("{}(", row.function));
+        let is_passed_on = body.contains(&format!("::{})", row.function));
+        assert!(
+            is_called || is_passed_on,
+            "`{}` does not call `{}`",
+            caller.function,
+            row.function
+        );
+    }
+}
+
+/// Parses the tables in a file, and looks up each function. Panics if one is not in the file that
+/// its row names.
+fn read_call_tables(path: &str) -> Vec<Vec<CallTableRow>> {
+    let directory = Path::new(path).parent().expect("the file is in a directory");
+
+    let mut tables = Vec::new();
+    for after_header in read(path).split("//! function  ").skip(1) {
+        let table = after_header.split("```").next().unwrap_or_default();
+
+        let mut rows = Vec::new();
+        for line in table.lines() {
+            if let Some(row) = line.strip_prefix("//! ")
+                && row.contains(".rs")
+            {
+                rows.push(parse_row(row, directory));
+            }
+        }
+        tables.push(rows);
+    }
+    tables
+}
+
+fn parse_row(row: &str, directory: &Path) -> CallTableRow {
+    let cells: Vec<&str> = row.split_whitespace().collect();
+    let function = cells[0];
+    let file = cells[1];
+
+    let code = read(directory.join(file));
+    let Some(body) = function_body(&code, function) else {
+        panic!("{file} has no function `{function}`");
+    };
+
+    let depth = indentation(row).len();
+    CallTableRow { depth, function: function.into(), file: file.into(), body: body.into() }
+}
