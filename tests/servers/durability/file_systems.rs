@@ -12,15 +12,20 @@ use tempfile::TempDir;
 use super::sample_data::create_sample_directory;
 use crate::common::{Server, assert_has, binary, command_from, have, require, run, shell_quote};
 
-/// On macOS, an SMB share refuses the call that `std` uses, but accepts a plain `fsync`.
+/// On macOS, an SMB share or an exFAT drive refuses the call that `std` uses, but accepts a plain
+/// `fsync`.
 #[test]
 fn a_plain_fsync_replaces_an_unsupported_one() {
     require!(have("strace", "strace"));
-    let directory = TempDir::new().unwrap();
 
-    let command = with_faults("-e inject=fdatasync:error=EOPNOTSUPP", directory.path(), "always");
+    for error in ["EOPNOTSUPP", "ENOTTY"] {
+        let directory = TempDir::new().unwrap();
+        let fault = format!("-e inject=fdatasync:error={error}");
 
-    Server::spawn(command).expect("the server starts").connect().check("SET k v -> +OK");
+        let server = Server::spawn(with_faults(&fault, directory.path(), "always"));
+
+        server.expect("the server starts").connect().check("SET k v -> +OK");
+    }
 }
 
 /// A node that ignored the error would promise to survive a power loss, and could not.
