@@ -103,9 +103,16 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
-/// The settings from before raw mode was first entered. Signal handlers read them, so they cannot
-/// be behind a mutex. `OnceLock::get` never blocks.
-static ORIGINAL_SETTINGS: OnceLock<TerminalSettings> = OnceLock::new();
+/// The settings between which the terminal is switched.
+struct SavedSettings {
+    /// Those from before raw mode was first entered.
+    original: TerminalSettings,
+    /// These are computed in advance, because a signal handler must not call `cfmakeraw`.
+    raw: TerminalSettings,
+}
+
+/// Signal handlers read these, so they cannot be behind a mutex. `OnceLock::get` never blocks.
+static SAVED_SETTINGS: OnceLock<SavedSettings> = OnceLock::new();
 
 /// Whether the program wants raw mode. This stays set while raw mode is paused.
 static IS_RAW: AtomicBool = AtomicBool::new(false);
@@ -130,9 +137,9 @@ pub fn enter_raw_mode() -> io::Result<()> {
     tcdrain(STDIN);
     let current = read_settings()?;
 
-    ORIGINAL_SETTINGS.get_or_init(|| {
+    SAVED_SETTINGS.get_or_init(|| {
         protect_terminal_from_signals();
-        current
+        SavedSettings { original: current, raw: raw_settings(current) }
     });
 
     // Set the flag first, so that a signal between the two steps still restores the terminal.
@@ -154,7 +161,12 @@ fn raw_settings(normal: TerminalSettings) -> TerminalSettings {
 
     // After `SIGSTOP`, dash is left with these settings. Enter must still work, to type `fg`.
     raw.input_flags |= normal.input_flags & ICRNL;
+    raw
+}
 
+/// Returns the settings for the variant of raw mode that the program wants.
+fn wanted_settings(saved: &SavedSettings) -> TerminalSettings {
+    let mut raw = saved.raw;
     if IS_INTERRUPTIBLE.load(Ordering::SeqCst) {
         raw.local_flags |= ISIG;
     }
@@ -178,10 +190,10 @@ pub fn set_raw_mode(mode: RawMode) -> io::Result<()> {
 /// Gives the terminal the settings that the program wants. In a background job, this stops the
 /// process until it is in the foreground.
 fn apply_raw_mode() -> io::Result<()> {
-    let Some(&original) = ORIGINAL_SETTINGS.get() else {
+    let Some(saved) = SAVED_SETTINGS.get() else {
         return Err(ErrorKind::NotConnected.into());
     };
-    apply_settings(&raw_settings(original))
+    apply_settings(&wanted_settings(saved))
 }
 
 /// Writes to standard output without its lock, which a signal handler must not take. A failure
@@ -202,13 +214,13 @@ pub fn leave_raw_mode() {
 
 /// Restores the terminal until [`resume_raw_mode`]. This function is async-signal-safe.
 pub(super) fn pause_raw_mode() {
-    let Some(original) = ORIGINAL_SETTINGS.get() else { return };
+    let Some(saved) = SAVED_SETTINGS.get() else { return };
     if !IS_RAW.load(Ordering::SeqCst) {
         return;
     }
 
     // The shell may have taken over already. If it has applied its own settings, they must stay.
-    let raw_flags = raw_settings(*original).local_flags;
+    let raw_flags = wanted_settings(saved).local_flags;
     let is_still_raw = read_settings().is_ok_and(|current| current.local_flags == raw_flags);
     if is_in_background() && !is_still_raw {
         return;
@@ -216,7 +228,7 @@ pub(super) fn pause_raw_mode() {
 
     allow_in_background(|| {
         // This fails if the terminal has been closed, and then there is nothing to restore.
-        let _ = apply_settings(original);
+        let _ = apply_settings(&saved.original);
         if IS_PASTE_BRACKETED.load(Ordering::SeqCst) {
             send_to_terminal(DISABLE_BRACKETED_PASTE);
         }
