@@ -4,10 +4,12 @@
 //! the left arrow as the *escape sequence* `ESC [ D`. Over a slow connection, such a sequence can
 //! arrive in pieces, so the decoder is a state machine that keeps its state between reads.
 //!
-//! No byte of a key's escape sequence becomes text, even if the key is unknown. Otherwise, pressing
-//! F5 would put `[15~` into a value. For pasted text, the opposite holds: every byte but a line
-//! break is text, so that a value is stored exactly. The terminal tells the two apart by putting
-//! markers around a *bracketed paste*.
+//! If a key sends a sequence that begins with `ESC [` or `ESC O`, none of it becomes text, even if
+//! the key is unknown. Otherwise, pressing F5 would put `[15~` into a value. But Alt-X sends
+//! `ESC x`, exactly like Escape followed by X. So an Alt key without a binding inserts its letter.
+//!
+//! In pasted text, every byte but a line break is text, so that a value is stored exactly. The
+//! terminal tells it from typed keys by putting markers around a *bracketed paste*.
 
 /// The first byte of every escape sequence.
 pub(super) const ESCAPE: u8 = 0x1b;
