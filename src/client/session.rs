@@ -8,8 +8,8 @@
 //! - **Settings**, such as the database, are applied to the new connection. They change only when
 //!   the server has confirmed a change, so not for a `SELECT` that was refused or only queued.
 //! - **A transaction** begins at its first `WATCH` or `MULTI`, and cannot be restored. Every
-//!   command is refused until the user ends it. Not even a `WATCH` starts over, because it may be
-//!   the second `WATCH` of a script that has not noticed the loss of the first.
+//!   command but `AUTH` is refused until the user ends it. Not even a `WATCH` starts over, because
+//!   it may be the second `WATCH` of a script that has not noticed the loss of the first.
 //! - **The writes that `WAIT` refers to** are those of its own connection. On a new connection,
 //!   `WAIT` would report success without checking the earlier writes, so it is refused.
 //!
@@ -142,6 +142,8 @@ impl SessionState {
             return match name {
                 // `RESET` ends the transaction too, but it must still reset the new connection.
                 "RESET" => Ok(None),
+                // The server may have come back with another password.
+                "AUTH" => Ok(None),
                 "EXEC" => Err(Error::Unreachable(format!(
                     "{LOST_TRANSACTION}; start the transaction again"
                 ))),
@@ -199,6 +201,7 @@ impl SessionState {
             self.settings.apply(name, args);
         } else if let Some(transaction) = &mut self.transaction
             && transaction.is_queuing
+            && !transaction.is_lost
         {
             transaction.record_queued(name, args);
         } else if name == "WATCH" || name == "MULTI" {

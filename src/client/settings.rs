@@ -124,6 +124,17 @@ impl ConnectionSettings {
     }
 }
 
+/// Returns whether a request authenticates its connection. `name` is in upper case.
+pub(super) fn has_password(name: &str, args: &[&[u8]]) -> bool {
+    if !matches!(name, "AUTH" | "HELLO") {
+        return false;
+    }
+
+    let mut settings = ConnectionSettings::default();
+    settings.apply(name, args);
+    settings.credentials.is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

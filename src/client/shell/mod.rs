@@ -24,7 +24,10 @@ use self::format::{format_peers_table, format_pretty, format_raw};
 use self::help::{show_help, unknown_command_text, usage_line};
 use self::piped::DamagePolicy;
 use self::tokenize::split_args;
-use crate::client::{Client, Response, with_command_line_advice, with_hint};
+use crate::client::{
+    Client, ClientBuilder, Response, SetupTime, tolerate_refusal, with_command_line_advice,
+    with_hint,
+};
 use crate::command::{CommandSpec, find_command, reason_for_missing, suggest_command};
 use crate::config::Limits;
 use crate::error::{Error, Result};
@@ -41,6 +44,15 @@ enum LineOutcome {
     Failed,
     /// The user asked to leave the shell.
     Quit,
+}
+
+/// Like [`ClientBuilder::connect`], but also succeeds if the server refuses all requests for now,
+/// for example because it is starting or needs a password. Each command then gets that error, as it
+/// does if there is no database to select, and the user can still type `AUTH`.
+pub fn connect(builder: &ClientBuilder) -> Result<Client> {
+    let mut client = builder.build()?;
+    tolerate_refusal(client.reconnect(SetupTime::BeforeRequest))?;
+    Ok(client)
 }
 
 /// Executes the commands on standard input, until `QUIT`, `EXIT` or the end of the input.

@@ -4,6 +4,7 @@
 
 use std::process::Command;
 
+use super::mocks::{start_mock_that_always_replies, start_mock_that_replies_and_closes};
 use crate::common::{
     Node, Output, Server, assert_like, free_port, kvstore, run, run_client, run_kvstore,
     start_and_connect,
@@ -65,6 +66,51 @@ fn a_database_applies_to_a_command_and_to_a_script() {
     run_with_input(&server, "--database 16 PUT c 3", "").expect(2, "", "…rejected SELECT 16…");
 
     connection.check("DBSIZE; SELECT 3; MGET a b -> :0; +OK; ['1', '2']");
+}
+
+/// With a database, the error is the reply to the client's own `SELECT` instead of to the command.
+#[test]
+fn a_database_does_not_change_the_error_of_a_server_that_refuses_everything() {
+    let protected = Server::with_password("secret", &[]);
+    let full = start_mock_that_always_replies("-ERR max number of clients reached");
+    let starting = start_mock_that_always_replies("-LOADING reading the data");
+
+    for (address, message) in [
+        (protected.address(), "…Pass --password-file FILE…"),
+        (full, "Error: max number of clients reached\n…"),
+        (starting, "Error: the server is starting, try again soon: reading the data\n…"),
+    ] {
+        for (command, input) in [("GET k", ""), ("", "GET a\nGET b\n")] {
+            let without = run(&mut kvstore(format!("client {address} {command}")), input);
+            without.expect(1, "", message);
+
+            let with = run(&mut kvstore(format!("client -n 3 {address} {command}")), input);
+            with.expect(1, "", &without.stderr);
+        }
+    }
+}
+
+#[test]
+fn a_server_that_refuses_to_select_the_database_for_now_is_skipped() {
+    let starting = start_mock_that_replies_and_closes("-LOADING reading the data");
+    let (server, mut connection) = start_and_connect(&[]);
+
+    let also = server.address();
+    run_kvstore(format!("client -n 3 {starting} --also {also} PUT k v")).expect(0, "OK\n", "");
+
+    connection.check("DBSIZE; SELECT 3; GET k -> :0; +OK; 'v'");
+}
+
+/// A command must not reach database 0 while the password keeps the client from selecting another.
+#[test]
+fn a_database_is_selected_once_the_input_has_given_the_password() {
+    let server = Server::with_password("secret", &[]);
+
+    let script = "PUT early 1\nAUTH wrong\nAUTH secret\nPUT late 1\n";
+    let errors = "Error: Authentication required.…line 1 (PUT) failed\n…line 2 (AUTH) failed\n";
+    run_with_input(&server, "-n 3", script).expect(1, "Response: OK\nResponse: OK\n", errors);
+
+    server.connect().check("AUTH secret; DBSIZE; SELECT 3; KEYS * -> +OK; :0; +OK; ['late']");
 }
 
 #[test]
