@@ -10,6 +10,8 @@
 //! - **A transaction** begins at its first `WATCH` or `MULTI`, and cannot be restored. Every
 //!   command but `AUTH` is refused until the user ends it. Not even a `WATCH` starts over, because
 //!   it may be the second `WATCH` of a script that has not noticed the loss of the first.
+//!   But if the first `WATCH` itself fails, nothing has begun, so only `MULTI` is refused until a
+//!   `WATCH` succeeds.
 //! - **The writes that `WAIT` refers to** are those of its own connection. On a new connection,
 //!   `WAIT` would report success without checking the earlier writes, so it is refused.
 //!
@@ -29,15 +31,24 @@ const LOST_WRITES: &str = "the connection was lost, so WAIT cannot confirm the w
 /// The arguments of a request, beginning with the name of the command.
 pub(super) type OwnedRequest = Vec<Vec<u8>>;
 
-/// Whether an earlier connection had writes that `WAIT` cannot check, and whether the user knows.
+/// Whether something was lost with an earlier connection, and whether the user knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum LossState {
     #[default]
     Intact,
-    /// The writes are out of reach, but no `WAIT` has failed because of that yet.
+    /// No command has failed because of the loss yet.
     Lost,
-    /// A `WAIT` has failed, so the user has seen an error.
+    /// A command has failed, so the user has seen an error.
     Reported,
+}
+
+/// A transaction that the user has tried to begin, and of which no server has anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailedBeginning {
+    /// Its first `WATCH` was not sent, or has got no reply.
+    Watch,
+    /// The user has seen it fail, so it blocks nothing. A `DISCARD` for it still succeeds.
+    Forgotten,
 }
 
 /// A transaction that the user has begun, and has not ended yet.
@@ -46,8 +57,10 @@ struct OpenTransaction {
     /// Whether the user has sent `MULTI`, and so expects commands to be queued. A `MULTI` that
     /// failed because of a lost connection counts too, since a script may ignore the error.
     is_queuing: bool,
+    /// Whether a server has accepted the `MULTI`.
+    is_multi_accepted: bool,
     /// Whether the connection on which the transaction began is gone.
-    is_lost: bool,
+    loss: LossState,
     /// Whether the shell must send `DISCARD` in place of `EXEC`. For example, the shell does not
     /// send a mistyped line, so the server would commit the transaction without that line.
     has_failed: bool,
@@ -72,8 +85,10 @@ struct QueuedSetting {
 pub(super) struct SessionState {
     settings: ConnectionSettings,
     transaction: Option<OpenTransaction>,
+    failed_beginning: Option<FailedBeginning>,
     /// Whether a write may have been executed on the current connection.
     has_written: bool,
+    /// Whether an earlier connection had writes that `WAIT` cannot check.
     lost_writes: LossState,
 }
 
@@ -104,7 +119,24 @@ impl SessionState {
 
     /// Returns whether the open transaction has lost its connection.
     pub(super) fn is_transaction_lost(&self) -> bool {
-        self.transaction.as_ref().is_some_and(|transaction| transaction.is_lost)
+        self.transaction.as_ref().is_some_and(OpenTransaction::is_lost)
+    }
+
+    /// Returns whether commands are refused because of a loss that the user has been told about,
+    /// and that has not affected any queued command.
+    pub(super) fn has_failed_beginning(&self) -> bool {
+        let is_lost_before_multi = self.transaction.as_ref().is_some_and(|transaction| {
+            transaction.loss == LossState::Reported && !transaction.is_multi_accepted
+        });
+        self.failed_beginning == Some(FailedBeginning::Watch) || is_lost_before_multi
+    }
+
+    /// Stops refusing commands for the reason in [`SessionState::has_failed_beginning`].
+    pub(super) fn forget_failed_beginning(&mut self) {
+        if self.has_failed_beginning() {
+            self.transaction = None;
+            self.failed_beginning = Some(FailedBeginning::Forgotten);
+        }
     }
 
     /// Records that the transaction must not be committed. Does nothing outside `MULTI`.
@@ -123,8 +155,10 @@ impl SessionState {
 
     /// Records that the current connection is gone, along with its state on the server.
     pub(super) fn handle_disconnect(&mut self) {
-        if let Some(transaction) = &mut self.transaction {
-            transaction.is_lost = true;
+        if let Some(transaction) = &mut self.transaction
+            && !transaction.is_lost()
+        {
+            transaction.loss = LossState::Lost;
         }
 
         if self.has_written {
@@ -138,7 +172,12 @@ impl SessionState {
     /// Returns `Ok(None)` if so, and an error if the command relies on state that was lost. A
     /// command that abandons a lost transaction needs no server, and gets its reply from here.
     pub(super) fn before_request(&mut self, name: &str) -> Result<Option<Response>> {
-        if self.is_transaction_lost() {
+        let refers_to_failed_beginning = match self.failed_beginning {
+            Some(FailedBeginning::Watch) => matches!(name, "MULTI" | "EXEC" | "DISCARD"),
+            Some(FailedBeginning::Forgotten) => name == "DISCARD",
+            None => false,
+        };
+        if self.is_transaction_lost() || refers_to_failed_beginning {
             return match name {
                 // `RESET` ends the transaction too, but it must still reset the new connection.
                 "RESET" => Ok(None),
@@ -201,11 +240,14 @@ impl SessionState {
             self.settings.apply(name, args);
         } else if let Some(transaction) = &mut self.transaction
             && transaction.is_queuing
-            && !transaction.is_lost
+            && !transaction.is_lost()
         {
             transaction.record_queued(name, args);
         } else if name == "WATCH" || name == "MULTI" {
-            self.transaction.get_or_insert_default().is_queuing = name == "MULTI";
+            self.failed_beginning = None;
+            let transaction = self.transaction.get_or_insert_default();
+            transaction.is_queuing = name == "MULTI";
+            transaction.is_multi_accepted = name == "MULTI";
         } else {
             self.settings.apply(name, args);
         }
@@ -222,9 +264,12 @@ impl SessionState {
 
         if self.ends_transaction(name) {
             self.transaction = None;
-        } else if name == "WATCH" || name == "MULTI" {
+            self.failed_beginning = None;
+        } else if name == "WATCH" && !self.is_in_transaction() {
+            self.failed_beginning = Some(FailedBeginning::Watch);
+        } else if name == "WATCH" || name == "MULTI" || self.is_transaction_lost() {
             let transaction = self.transaction.get_or_insert_default();
-            transaction.is_lost = true;
+            transaction.loss = LossState::Reported;
             transaction.is_queuing |= name == "MULTI";
         }
     }
@@ -238,6 +283,7 @@ impl SessionState {
 
     /// Ends the transaction. If `reply` has its results, applies the settings that it has changed.
     fn end_transaction(&mut self, reply: &Response) {
+        self.failed_beginning = None;
         let Some(transaction) = self.transaction.take() else { return };
         let Response::Array(results) = reply else { return };
 
@@ -261,6 +307,10 @@ impl SessionState {
 }
 
 impl OpenTransaction {
+    fn is_lost(&self) -> bool {
+        self.loss != LossState::Intact
+    }
+
     fn record_queued(&mut self, name: &str, args: &[&[u8]]) {
         if ConnectionSettings::may_be_changed_by(name) {
             self.queued_settings.push(QueuedSetting {
@@ -378,6 +428,38 @@ mod tests {
         reply_with_error(&mut state, "WATCH");
         state.handle_disconnect();
         send(&mut state, &["SET"]);
+    }
+
+    #[test]
+    fn a_first_watch_that_fails_can_be_repeated_or_abandoned() {
+        let mut state = SessionState::default();
+
+        for next in ["WATCH", "UNWATCH", "DISCARD"] {
+            lose_reply(&mut state, "WATCH");
+            send(&mut state, &["GET", next, "MULTI", "SET", "EXEC"]);
+        }
+
+        // After a second `WATCH` has failed, repeating it would not bring back the first.
+        send(&mut state, &["WATCH"]);
+        lose_reply(&mut state, "WATCH");
+        assert_refused(&mut state, &["WATCH"]);
+    }
+
+    #[test]
+    fn only_a_reported_loss_before_multi_can_be_forgotten() {
+        let mut state = SessionState::default();
+
+        send(&mut state, &["WATCH"]);
+        state.handle_disconnect();
+        state.forget_failed_beginning();
+        assert_refused(&mut state, &["MULTI"]);
+        state.forget_failed_beginning();
+
+        send(&mut state, &["MULTI"]);
+        state.handle_disconnect();
+        assert_refused(&mut state, &["SET"]);
+        state.forget_failed_beginning();
+        assert_refused(&mut state, &["SET", "EXEC"]);
     }
 
     #[test]

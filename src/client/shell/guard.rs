@@ -7,7 +7,10 @@
 //! |---|---|---|
 //! | `SELECT` | change the wrong database | sends no commands until a `SELECT` succeeds |
 //! | `MULTI` | execute a transaction piece by piece | sends no commands up to `EXEC` or `DISCARD` |
-//! | `WATCH` | commit without checking for conflicts | discards the next transaction |
+//! | `WATCH` | commit without checking for conflicts | discards the next transaction, unless the same `WATCH` has succeeded since |
+//!
+//! Inside a transaction, a server refuses `MULTI` and `WATCH`, but would commit the rest. That is
+//! not what the script meant either, so the client discards the transaction.
 //!
 //! A person at the prompt sees the error and decides what to type next, so the prompt then makes
 //! the guard forget it. Lines that were pasted or typed ahead are guarded like those of a script.
@@ -25,12 +28,48 @@ use crate::error::Result;
 const INVISIBLE_CHARS: [char; 8] =
     ['\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}'];
 
+/// The `WATCH` commands that have failed since the last transaction ended.
+#[derive(Default)]
+enum FailedWatches {
+    #[default]
+    None,
+    /// Only this line, perhaps repeatedly. A script that retries it leaves no key unwatched.
+    One(Vec<u8>),
+    Several,
+}
+
+impl FailedWatches {
+    fn record_failure(&mut self, line: &[u8]) {
+        *self = if self.is_empty() || self.is_only(line) {
+            FailedWatches::One(line.to_vec())
+        } else {
+            FailedWatches::Several
+        };
+    }
+
+    fn record_success(&mut self, line: &[u8]) {
+        if self.is_only(line) {
+            *self = FailedWatches::None;
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, FailedWatches::None)
+    }
+
+    fn is_only(&self, line: &[u8]) -> bool {
+        matches!(self, FailedWatches::One(failed_line) if failed_line == line)
+    }
+}
+
 /// The earlier failures that still affect a script. The methods take names in upper case.
 #[derive(Default)]
 pub(super) struct ScriptGuard {
     select_has_failed: bool,
     multi_has_failed: bool,
-    watch_has_failed: bool,
+    failed_watches: FailedWatches,
+    /// Whether a `MULTI` or a `WATCH` has failed inside the open transaction.
+    has_misplaced_command: bool,
     /// Whether a `MULTI` has succeeded, and its transaction has not ended yet.
     in_transaction: bool,
     /// Whether that transaction contains a `SELECT`, which takes effect only if `EXEC` succeeds.
@@ -38,14 +77,21 @@ pub(super) struct ScriptGuard {
 }
 
 impl ScriptGuard {
-    /// Calls `execute` unless the command `name` must be held back, and records the outcome. An
-    /// `Err` means that the command has succeeded, but its reply could not be printed.
+    /// Calls `execute` unless the command `name` must be held back, and records the outcome. `line`
+    /// is the whole command. An `Err` means that the command has succeeded, but its reply could not
+    /// be printed.
     pub(super) fn execute(
         &mut self,
         client: &mut Client,
         name: &str,
+        line: &[u8],
         execute: impl FnOnce(&mut Client) -> Result<LineOutcome>,
     ) -> Result<LineOutcome> {
+        // This is decided last, because a user at the prompt may see the error before the `EXEC`.
+        if name == "EXEC" && self.has_misplaced_command {
+            client.session.fail_transaction();
+        }
+
         let result = if let Some(reason) = self.reason_to_hold_back(name) {
             let name = escape_for_terminal(name.as_bytes());
             print_stderr(&format!("Error: {name} was not sent, because {reason}"));
@@ -55,20 +101,30 @@ impl ScriptGuard {
         };
 
         let outcome = *result.as_ref().unwrap_or(&LineOutcome::Succeeded);
-        self.record(name, outcome, &mut client.session);
+        self.record(name, line, outcome, &mut client.session);
         result
     }
 
     /// Returns whether an earlier failure affects the commands to come.
-    pub(super) fn has_failures(&self) -> bool {
-        self.select_has_failed || self.multi_has_failed || self.watch_has_failed
+    pub(super) fn has_failures(&self, client: &Client) -> bool {
+        self.select_has_failed
+            || self.multi_has_failed
+            || !self.failed_watches.is_empty()
+            || self.has_misplaced_command
+            || client.session.has_failed_beginning()
     }
 
-    /// Lets all commands pass again, because the user has seen the errors.
-    pub(super) fn forget_failures(&mut self) {
+    /// Lets all commands pass again, because the user has seen the errors. A transaction that has
+    /// lost a queued command is still discarded.
+    pub(super) fn forget_failures(&mut self, client: &mut Client) {
         self.select_has_failed = false;
         self.multi_has_failed = false;
-        self.watch_has_failed = false;
+        self.failed_watches = FailedWatches::None;
+        self.has_misplaced_command = false;
+
+        client.session.forget_failed_beginning();
+        self.in_transaction = client.session.is_queuing();
+        self.transaction_selects &= self.in_transaction;
     }
 
     /// Returns why the command `name` must not be sent, or `None` if it may be.
@@ -87,7 +143,13 @@ impl ScriptGuard {
     }
 
     /// Records the outcome of the command `name`. A command that was held back counts as failed.
-    fn record(&mut self, name: &str, outcome: LineOutcome, session: &mut SessionState) {
+    fn record(
+        &mut self,
+        name: &str,
+        line: &[u8],
+        outcome: LineOutcome,
+        session: &mut SessionState,
+    ) {
         let has_failed = outcome == LineOutcome::Failed;
 
         // A mistyped `SELECT` has the same consequences as one that the server has refused.
@@ -97,20 +159,24 @@ impl ScriptGuard {
             "SELECT" if self.in_transaction => self.transaction_selects = true,
             "SELECT" => self.select_has_failed = has_failed,
 
-            // A server refuses these two inside a transaction, but would still commit the rest.
-            "MULTI" | "WATCH" if self.in_transaction && has_failed => session.fail_transaction(),
+            "MULTI" | "WATCH" if self.in_transaction && has_failed => {
+                self.has_misplaced_command = true;
+            }
 
             // If the connection was lost, the session already refuses the rest of the transaction.
             "MULTI" if has_failed => self.multi_has_failed = !session.is_queuing(),
             "MULTI" => {
                 self.multi_has_failed = false;
-                if self.watch_has_failed {
+                if !self.failed_watches.is_empty() {
                     session.fail_transaction();
                 }
             }
 
-            "WATCH" if has_failed => self.watch_has_failed = true,
-            "UNWATCH" if !has_failed && !self.in_transaction => self.watch_has_failed = false,
+            "WATCH" if has_failed => self.failed_watches.record_failure(line),
+            "WATCH" => self.failed_watches.record_success(line),
+            "UNWATCH" if !has_failed && !self.in_transaction => {
+                self.failed_watches = FailedWatches::None;
+            }
 
             "EXEC" | "DISCARD" if !session.is_queuing() => {
                 let has_lost_select = name == "EXEC" && has_failed && self.transaction_selects;

@@ -8,10 +8,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use super::prompt_fixture::{
-    BACKSPACE, CTRL_C, CTRL_R, ESCAPE, LEFT, PASTE_END, PASTE_MARKERS_OFF, PASTE_MARKERS_ON,
-    PASTE_START, PromptFixture, UP,
+    BACKSPACE, CTRL_C, CTRL_R, CTRL_U, ESCAPE, LEFT, PASTE_END, PASTE_MARKERS_OFF,
+    PASTE_MARKERS_ON, PASTE_START, PromptFixture, UP,
 };
-use crate::common::{Terminal, assert_like};
+use crate::common::{Node, Terminal, assert_like};
 
 #[test]
 fn editing_keys_never_become_part_of_a_value() {
@@ -145,6 +145,83 @@ fn pasted_lines_are_guarded_like_a_script_and_typed_ones_are_not() {
         terminal.type_keys("GETDEL order\r");
         terminal.wait_for("Response: paid");
     }
+}
+
+#[test]
+fn a_line_that_replaces_the_rest_of_a_paste_is_not_held_back() {
+    let fixture = PromptFixture::new();
+
+    for erase in [CTRL_C, CTRL_U] {
+        let mut terminal = fixture.open();
+        terminal.type_keys(&format!("{PASTE_START}SELECT 16\rFLUSHDB{PASTE_END}"));
+        terminal.wait_for("FLUSHDB");
+
+        terminal.type_keys(erase);
+        terminal.wait_for("> ");
+        terminal.type_keys("PING\r");
+        terminal.wait_for("Response: PONG");
+    }
+}
+
+/// As in Redis, these two errors leave the transaction intact. But the author of pasted lines has
+/// had no chance to see them before the `EXEC`.
+#[test]
+fn a_misplaced_multi_or_watch_discards_a_transaction_only_if_exec_was_pasted_with_it() {
+    let fixture = PromptFixture::new();
+    let mut connection = fixture.server.connect();
+
+    for misplaced in ["MULTI", "WATCH colour"] {
+        let lines = ["MULTI", misplaced, "SET colour red", "EXEC", "QUIT"];
+
+        fixture.run_session(&format!("{}\r", lines.join("\r")));
+        connection.check("GET colour -> nil");
+
+        let mut terminal = Terminal::start(&fixture.client_command());
+        for line in lines {
+            terminal.enter(line);
+        }
+        terminal.finish();
+        connection.check("GETDEL colour -> 'red'");
+    }
+}
+
+#[test]
+fn a_typed_line_is_sent_after_the_user_has_seen_that_a_transaction_did_not_begin() {
+    let mut node = Node::memory().start();
+    let mut terminal = Terminal::start_kvstore(&format!("client localhost {}", node.port));
+
+    for (before_outage, during_outage) in
+        [("PING", "WATCH k"), ("PING", "MULTI"), ("WATCH k", "GET k")]
+    {
+        terminal.enter(before_outage);
+        terminal.wait_for("Response: ");
+        node.kill();
+        terminal.enter(during_outage);
+        terminal.wait_for("Error: cannot connect");
+        node.restart();
+
+        for line in ["MULTI", "INCR k", "EXEC"] {
+            terminal.enter(line);
+        }
+        terminal.wait_for("1) 1\n");
+    }
+}
+
+/// The error for a lost transaction asks for a `DISCARD`, so that must not fail in its turn.
+#[test]
+fn discard_succeeds_after_a_watch_was_lost() {
+    let mut node = Node::memory().start();
+    let mut terminal = Terminal::start_kvstore(&format!("client localhost {}", node.port));
+    terminal.enter("WATCH k");
+    terminal.wait_for("Response: OK");
+    node.kill();
+    node.restart();
+
+    for line in ["GET k", "DISCARD", "QUIT"] {
+        terminal.enter(line);
+    }
+
+    assert_like(terminal.finish(), "…run DISCARD…\n> DISCARD\nResponse: OK\n> QUIT…");
 }
 
 #[test]

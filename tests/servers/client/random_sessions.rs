@@ -182,6 +182,8 @@ struct TestSession<'a> {
     observer: &'a mut RawConnection,
     settings: ServerSettings,
     transaction: Option<UserTransaction>,
+    /// Whether a `WATCH` has failed that was to begin a transaction, and none has succeeded since.
+    has_first_watch_failed: bool,
     /// The seed and the steps so far, for the message of a failure.
     history: String,
 }
@@ -200,6 +202,7 @@ impl<'a> TestSession<'a> {
             observer,
             settings: ServerSettings { database: 0, protocol: 2 },
             transaction: None,
+            has_first_watch_failed: false,
             history: format!("SEED={seed}\n"),
         }
     }
@@ -273,7 +276,13 @@ impl<'a> TestSession<'a> {
             if code == "EXECABORT" {
                 self.transaction = None;
             }
+        } else if name == "WATCH" && self.transaction.is_none() && result.is_err() {
+            self.has_first_watch_failed = true;
         } else if matches!(name, "WATCH" | "MULTI") {
+            let is_unwatched = name == "MULTI" && self.has_first_watch_failed;
+            assert!(!is_unwatched || result.is_err(), "MULTI was sent: {}", self.history);
+            self.has_first_watch_failed = false;
+
             let transaction = self.transaction.get_or_insert_default();
             transaction.has_sent_multi |= name == "MULTI";
             transaction.is_lost |= result.is_err();
@@ -281,6 +290,7 @@ impl<'a> TestSession<'a> {
             || (name == "UNWATCH" && !has_sent_multi)
         {
             self.transaction = None;
+            self.has_first_watch_failed = false;
         }
     }
 

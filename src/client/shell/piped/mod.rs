@@ -280,7 +280,7 @@ impl<'a> Script<'a> {
 
                 let name = command_name(&line);
                 let outcome =
-                    self.execute_guarded(&name, |client| execute_and_report(client, &line))?;
+                    self.execute_guarded(&name, &line, |client| execute_and_report(client, &line))?;
                 if outcome == LineOutcome::Failed {
                     print_stderr(&self.failure_report(&name, reason_for_refusal(&line)));
                 }
@@ -332,8 +332,9 @@ impl<'a> Script<'a> {
 
         let name = String::from_utf8_lossy(&request[0]).to_ascii_uppercase();
         let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+        let line = args.join(&b' ');
         let outcome =
-            self.execute_guarded(&name, |client| execute_request_and_report(client, &args))?;
+            self.execute_guarded(&name, &line, |client| execute_request_and_report(client, &args))?;
         if outcome == LineOutcome::Failed {
             print_stderr(&self.failure_report(&name, None));
         }
@@ -357,9 +358,10 @@ impl<'a> Script<'a> {
     fn execute_guarded(
         &mut self,
         name: &str,
+        line: &[u8],
         execute: impl FnOnce(&mut Client) -> Result<LineOutcome>,
     ) -> Result<LineOutcome> {
-        let outcome = match self.guard.execute(self.client, name, execute) {
+        let outcome = match self.guard.execute(self.client, name, line, execute) {
             Ok(outcome) => outcome,
             // The command has succeeded, and only its reply could not be printed.
             Err(Error::Io(error)) if error.kind() == ErrorKind::BrokenPipe => {

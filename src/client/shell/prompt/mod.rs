@@ -68,8 +68,8 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
 
     let mut guard = ScriptGuard::default();
     loop {
-        if guard.has_failures() && !has_input_ahead(terminal.as_mut(), input)? {
-            guard.forget_failures();
+        if guard.has_failures(client) && !has_input_ahead(terminal.as_mut(), input)? {
+            guard.forget_failures(client);
         }
 
         let prompt = format_prompt(client);
@@ -77,10 +77,16 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
             Some(terminal) => terminal.read_line(prompt, input)?,
             None => read_plain_line(&prompt, input)?,
         };
+
+        // The user may have erased the text that was pasted or typed ahead, and begun again.
+        if terminal.as_ref().is_some_and(EditingTerminal::was_line_begun_at_prompt) {
+            guard.forget_failures(client);
+        }
+
         let line = match typed {
             PromptInput::Line(line) => expand_question_mark(line),
             PromptInput::Refused { line, reason } => {
-                guard.execute(client, &command_name(&line), |client| {
+                guard.execute(client, &command_name(&line), &line, |client| {
                     // The server would commit an open transaction without this line.
                     client.session.fail_transaction();
                     print_stderr(&format!("Error: {reason}"));
@@ -103,7 +109,8 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
         }
 
         let name = command_name(&line);
-        let outcome = guard.execute(client, &name, |client| execute_and_report(client, &line))?;
+        let outcome =
+            guard.execute(client, &name, &line, |client| execute_and_report(client, &line))?;
         if outcome == LineOutcome::Quit {
             break;
         }

@@ -37,6 +37,8 @@ pub(super) struct EditingTerminal {
     last_read_len: usize,
     /// Whether the process was stopped during a paste. The shell may then have read a part of it.
     was_paste_interrupted: bool,
+    /// Whether the editor has waited for a key while the current line was empty.
+    has_waited_on_empty_line: bool,
     prompt: String,
     editor: Editor,
     renderer: Renderer,
@@ -64,6 +66,7 @@ impl EditingTerminal {
             pending_keys: VecDeque::new(),
             last_read_len: 0,
             was_paste_interrupted: false,
+            has_waited_on_empty_line: false,
             prompt: String::new(),
             editor: Editor::new(history, Limits::default().line_bytes_max),
             renderer: Renderer::default(),
@@ -78,12 +81,18 @@ impl EditingTerminal {
         input: &mut impl BufRead,
     ) -> Result<PromptInput> {
         self.prompt = prompt;
+        self.has_waited_on_empty_line = false;
         self.raw_terminal.set_mode(RawMode::Editing)?;
         let line = self.edit_line(input)?;
 
         // Ctrl-C must be able to end a command that blocks, such as `WAIT`.
         self.raw_terminal.set_mode(RawMode::Interruptible)?;
         Ok(line)
+    }
+
+    /// Returns whether all of the last line was entered after an empty prompt had been shown.
+    pub(super) fn was_line_begun_at_prompt(&self) -> bool {
+        self.has_waited_on_empty_line
     }
 
     /// Returns whether keys are waiting, or arrive within `timeout`.
@@ -162,6 +171,8 @@ impl EditingTerminal {
             // Redraw only before waiting, so that a paste is not drawn once for each of its pieces.
             if !platform::wait_for_stdin(Duration::ZERO)? {
                 self.redraw()?;
+                let is_empty = self.editor.line().text().is_empty();
+                self.has_waited_on_empty_line |= is_empty && !self.decoder.is_in_paste();
             }
             if platform::wait_for_stdin_or_stop()? && !self.read_keys(input)? {
                 return Ok(None);
