@@ -186,9 +186,9 @@ fn execute_line(client: &mut Client, line: &[u8]) -> Result<LineOutcome> {
 
     let args = match split_args(line) {
         Ok(args) => args,
-        Err(message) => {
+        Err(error) => {
             client.session.fail_transaction();
-            return Err(Error::Fatal(message.into()));
+            return Err(Error::Fatal(error.to_string()));
         }
     };
     let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_ref()).collect();

@@ -6,16 +6,42 @@
 //!   backslash before any other character, as in `\"` or `\\`, stands for that character.
 //! - Single quotes allow only the escape `\'`.
 //! - A quote inside an unquoted argument is an ordinary character, as in `it's`.
+//!
+//! An argument cannot span lines. If a quote is still open at the end of a line, its author may
+//! have meant the next lines as the rest of a value, so the shell must not execute them.
 
 use std::borrow::Cow;
+use std::fmt;
 
-/// A message that tells the user what is wrong with the line.
-type TokenizeError = &'static str;
+/// What is wrong with a line.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum TokenizeError {
+    /// The line ends inside a quoted argument, `bytes_after` bytes after its opening quote.
+    UnclosedQuote {
+        bytes_after: usize,
+    },
+    TextAfterQuote,
+}
 
-const UNCLOSED_QUOTE: TokenizeError = "unclosed quote; the command was not sent. Put double quotes \
-                                       around the whole argument, and write \\\" for a quote in it";
-const TEXT_AFTER_QUOTE: TokenizeError =
-    "text follows a closing quote; the command was not sent. Put quotes around the whole argument";
+impl fmt::Display for TokenizeError {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(match self {
+            TokenizeError::UnclosedQuote { .. } => {
+                "unclosed quote; the command was not sent. Put double quotes around the whole \
+                 argument, and write \\\" for a quote in it"
+            }
+            TokenizeError::TextAfterQuote => {
+                "text follows a closing quote; the command was not sent. Put quotes around the \
+                 whole argument"
+            }
+        })
+    }
+}
+
+/// What to do instead of continuing a quoted argument on the next line.
+pub(super) const MULTILINE_ADVICE: &str = "To store a value of several lines, put it in double \
+                                           quotes and write \\n for each line break, or pass it \
+                                           with --stdin";
 
 const BELL: u8 = 0x07;
 const BACKSPACE: u8 = 0x08;
@@ -49,6 +75,14 @@ pub(super) fn split_args(line: &[u8]) -> Result<Vec<Cow<'_, [u8]>>, TokenizeErro
     }
 }
 
+/// Returns the column of a quote that is still open at the end of `line`, counting from 1.
+pub(super) fn find_open_quote(line: &[u8]) -> Option<usize> {
+    let Err(TokenizeError::UnclosedQuote { bytes_after }) = split_args(line) else { return None };
+
+    let up_to_quote = &line[..line.len() - bytes_after];
+    Some(String::from_utf8_lossy(up_to_quote).chars().count())
+}
+
 /// Removes the argument at the start of `rest`, and returns it. Leaves the separator after it.
 fn next_arg<'a>(rest: &mut &'a [u8]) -> Result<Cow<'a, [u8]>, TokenizeError> {
     let text = *rest;
@@ -64,9 +98,11 @@ fn next_arg<'a>(rest: &mut &'a [u8]) -> Result<Cow<'a, [u8]>, TokenizeError> {
 
 /// Like [`next_arg`], for an argument whose opening `quote` has already been removed.
 fn next_quoted_arg(rest: &mut &[u8], quote: u8) -> Result<Vec<u8>, TokenizeError> {
+    let unclosed = TokenizeError::UnclosedQuote { bytes_after: rest.len() };
+
     let mut arg = Vec::new();
     loop {
-        let byte = *rest.split_off_first().ok_or(UNCLOSED_QUOTE)?;
+        let Some(&byte) = rest.split_off_first() else { return Err(unclosed) };
         if byte == quote {
             break;
         }
@@ -79,9 +115,30 @@ fn next_quoted_arg(rest: &mut &[u8], quote: u8) -> Result<Vec<u8>, TokenizeError
     }
 
     if rest.first().is_some_and(|next| !is_separator(next)) {
-        return Err(TEXT_AFTER_QUOTE);
+        let is_open = is_open_after_stray_quote(rest, quote);
+        return Err(if is_open { unclosed } else { TokenizeError::TextAfterQuote });
     }
     Ok(arg)
+}
+
+/// Returns whether an argument seems to go on after its line, given the `rest` of the line after a
+/// `quote` that its author has forgotten to escape.
+fn is_open_after_stray_quote(mut rest: &[u8], quote: u8) -> bool {
+    // As in `'It's Monday`. An apostrophe has no partner, so look for a quote that ends a word.
+    if quote == b'\'' {
+        return !rest.split(is_separator).any(|word| word.ends_with(b"'"));
+    }
+
+    // As in `"She said "hello" and`. Double quotes come in pairs.
+    let mut is_open = false;
+    while let Some(&byte) = rest.split_off_first() {
+        if byte == b'\\' {
+            next_escape(&mut rest, quote);
+        } else if byte == quote {
+            is_open = !is_open;
+        }
+    }
+    is_open
 }
 
 /// Removes the escape that follows a backslash, and returns the byte that it stands for. If no
@@ -169,14 +226,30 @@ mod tests {
     #[test]
     fn an_unclosed_quote_is_an_error() {
         for line in [r#"PUT k "a"#, "GET 'x", r#"PUT "k v"#, r#"GET "a\"#, r#"GET "a\""#] {
-            assert_eq!(split_args(line.as_bytes()), Err(UNCLOSED_QUOTE), "{line}");
+            let result = split_args(line.as_bytes());
+            assert!(matches!(result, Err(TokenizeError::UnclosedQuote { .. })), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_quote_that_may_go_on_in_the_next_line_is_found() {
+        for (line, column) in [
+            (r#"  SET "é" "Monday:"#, Some(11)),
+            ("SET k 'It's Monday:", Some(7)),
+            (r#"SET k "She said "hello" and \""#, Some(7)),
+            ("SET k 'It's Monday' EX 5", None),
+            (r#"SET k "She said "hello"""#, None),
+            (r#"PUT k She said "hello"#, None),
+            ("GET it's", None),
+        ] {
+            assert_eq!(find_open_quote(line.as_bytes()), column, "{line}");
         }
     }
 
     #[test]
     fn a_closing_quote_must_end_its_argument() {
         for line in [r#"PUT k "a"b"#, r#"GET 'x''y'"#] {
-            assert_eq!(split_args(line.as_bytes()), Err(TEXT_AFTER_QUOTE), "{line}");
+            assert_eq!(split_args(line.as_bytes()), Err(TokenizeError::TextAfterQuote), "{line}");
         }
 
         // This is one argument too many for `PUT`, but checking that is the shell's job.

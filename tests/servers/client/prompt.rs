@@ -148,6 +148,32 @@ fn pasted_lines_are_guarded_like_a_script_and_typed_ones_are_not() {
 }
 
 #[test]
+fn the_rest_of_a_paste_is_not_sent_after_an_unclosed_quote() {
+    let fixture = PromptFixture::new();
+    let mut connection = fixture.server.connect();
+
+    // The lines are pasted with markers, without markers, and into a dumb terminal.
+    let lines = "SET todo \"Monday:\rquit\rdelete drafts\rrest\"\r";
+    for (mut terminal, paste) in [
+        (fixture.open(), format!("{PASTE_START}{lines}{PASTE_END}")),
+        (fixture.open(), lines.to_string()),
+        (Terminal::start(&fixture.client_command()), lines.to_string()),
+    ] {
+        connection.set("drafts", "three chapters");
+        terminal.type_keys(&paste);
+        terminal.wait_for("The quote in column 10 of that line is still open");
+        for _ in lines.split_terminator('\r').skip(1) {
+            terminal.wait_for("may be part of the quoted value\n");
+            terminal.wait_for("> ");
+        }
+
+        // The user has now seen the error, so the next command is sent.
+        terminal.type_keys("GETDEL drafts\r");
+        terminal.wait_for("Response: three chapters");
+    }
+}
+
+#[test]
 fn a_line_that_replaces_the_rest_of_a_paste_is_not_held_back() {
     let fixture = PromptFixture::new();
 

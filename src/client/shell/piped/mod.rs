@@ -1,10 +1,11 @@
 //! Executes the input of `kvstore client` when it is a pipe or a file.
 //!
-//! A script runs unattended, and its caller may look only at the exit code. Two rules follow:
+//! A script runs unattended, and its caller may look only at the exit code. Three rules follow:
 //!
 //! 1. If anything that the input asks for is not done, the client says so on standard error, and
 //!    the script fails.
 //! 2. No command is sent whose meaning has been changed by an earlier failure.
+//! 3. Text that may belong to a value is never executed. So an unclosed quote ends the script.
 //!
 //! ```text
 //!                            ┌─► lines and requests ─► guard ─► one request at a time
@@ -35,6 +36,7 @@ use self::input::{InputError, InputItem, InputReader};
 use self::log_lines::{is_export_report, is_log_line};
 use super::format::escape_for_terminal;
 use super::guard::{ScriptGuard, command_name};
+use super::tokenize::{MULTILINE_ADVICE, find_open_quote};
 use super::{
     LineOutcome, execute_and_report, execute_request_and_report, is_blank_or_comment, print_stderr,
     reason_for_refusal,
@@ -191,6 +193,9 @@ struct Script<'a> {
     /// known. In a pipe, Cargo's messages arrive long before the backup. Only if no backup follows
     /// were they unknown commands.
     early_log_line_report: Option<String>,
+    /// The error for a quote that a line has left open, if that line looked like log output. A
+    /// backup may still follow, but no command.
+    open_quote_error: Option<Error>,
     /// The line of the input on which the current item began.
     line_number: u64,
     all_succeeded: bool,
@@ -207,6 +212,7 @@ impl<'a> Script<'a> {
             restore: Restore::default(),
             has_requests,
             early_log_line_report: None,
+            open_quote_error: None,
             line_number: 0,
             all_succeeded: true,
             has_quit: false,
@@ -261,10 +267,18 @@ impl<'a> Script<'a> {
     }
 
     fn execute_item(&mut self, item: InputItem) -> Result<()> {
-        if let InputItem::Line(line) = &item
-            && self.skip_if_not_command(line)?
+        if let InputItem::Line(line) = &item {
+            self.note_open_quote(line);
+            if self.skip_if_not_command(line)? {
+                return Ok(());
+            }
+        }
+
+        // A backup shows that the quote was part of a message, and began no value.
+        if let Some(error) = self.open_quote_error.take()
+            && item != InputItem::BackupStart
         {
-            return Ok(());
+            return Err(error);
         }
 
         // Continuing without a reader would never end for `yes PING | kvstore client | head`.
@@ -290,6 +304,20 @@ impl<'a> Script<'a> {
             InputItem::BackupStart => self.begin_backup(),
             InputItem::BackupData(requests) => self.restore.add_backup_data(self.client, requests),
             InputItem::BackupEnd => self.restore.end_backup(self.client),
+        }
+    }
+
+    fn note_open_quote(&mut self, line: &[u8]) {
+        if self.open_quote_error.is_some() || is_blank_or_comment(line) {
+            return;
+        }
+
+        if let Some(column) = find_open_quote(line) {
+            self.open_quote_error = Some(Error::Fatal(format!(
+                "unclosed quote in line {}, column {column}. That line and the rest of the input \
+                 were not executed, because they may be part of a value. {MULTILINE_ADVICE}",
+                self.line_number
+            )));
         }
     }
 

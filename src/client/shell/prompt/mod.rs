@@ -17,7 +17,8 @@
 //! ## What is left out
 //!
 //! The keys cannot be configured, and there is no undo. A command is always one line: a line break
-//! in pasted text executes the line before it.
+//! in pasted text executes the line before it. If that line leaves a quote open, the rest of the
+//! paste is not executed.
 //!
 //! **Read first:** `editor`, then `terminal`. Nothing here is about distributed systems.
 
@@ -35,6 +36,7 @@ use std::io::{self, BufRead, IsTerminal};
 use std::time::Duration;
 
 use super::guard::{ScriptGuard, command_name};
+use super::tokenize::{MULTILINE_ADVICE, find_open_quote};
 use super::{LineOutcome, execute_and_report, is_blank_or_comment, print, print_stderr, read_line};
 use crate::client::Client;
 use crate::error::Result;
@@ -66,10 +68,14 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
     let mut terminal = EditingTerminal::open();
     print(&format!("Connected to server at {}\n{BANNER}\n", client.address()))?;
 
-    let mut guard = ScriptGuard::default();
+    let mut failures = UnseenFailures::default();
     loop {
-        if guard.has_failures(client) && !has_input_ahead(terminal.as_mut(), input)? {
-            guard.forget_failures(client);
+        if failures.affect_next_line(client) {
+            if has_input_ahead(terminal.as_mut(), input)? {
+                failures.explain_open_quote();
+            } else {
+                failures.forget(client);
+            }
         }
 
         let prompt = format_prompt(client);
@@ -80,13 +86,18 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
 
         // The user may have erased the text that was pasted or typed ahead, and begun again.
         if terminal.as_ref().is_some_and(EditingTerminal::was_line_begun_at_prompt) {
-            guard.forget_failures(client);
+            failures.forget(client);
         }
 
         let line = match typed {
+            PromptInput::End => break,
+            _ if failures.open_quote.is_some() => {
+                print_stderr("Error: not sent, because this line may be part of the quoted value");
+                continue;
+            }
             PromptInput::Line(line) => expand_question_mark(line),
             PromptInput::Refused { line, reason } => {
-                guard.execute(client, &command_name(&line), &line, |client| {
+                failures.execute(client, &line, |client| {
                     // The server would commit an open transaction without this line.
                     client.session.fail_transaction();
                     print_stderr(&format!("Error: {reason}"));
@@ -94,7 +105,6 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
                 })?;
                 continue;
             }
-            PromptInput::End => break,
         };
 
         if is_blank_or_comment(&line) {
@@ -108,9 +118,8 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
             continue;
         }
 
-        let name = command_name(&line);
         let outcome =
-            guard.execute(client, &name, &line, |client| execute_and_report(client, &line))?;
+            failures.execute(client, &line, |client| execute_and_report(client, &line))?;
         if outcome == LineOutcome::Quit {
             break;
         }
@@ -119,6 +128,58 @@ pub(super) fn run(client: &mut Client, input: &mut impl BufRead) -> Result<()> {
     // Leave raw mode first, so that the farewell is the last output.
     drop(terminal);
     print("Goodbye!\n")
+}
+
+/// The failures that the user may not have seen, because later lines were pasted or typed ahead.
+#[derive(Default)]
+struct UnseenFailures {
+    guard: ScriptGuard,
+    /// While this is present, no line is executed. Not even `QUIT` is, because the user's shell
+    /// would then read the rest of the paste.
+    open_quote: Option<OpenQuote>,
+}
+
+/// A quote that a line has left open.
+struct OpenQuote {
+    column: usize,
+    is_explained: bool,
+}
+
+impl UnseenFailures {
+    /// Passes `line` through the guard, and records how it affects the lines after it.
+    fn execute(
+        &mut self,
+        client: &mut Client,
+        line: &[u8],
+        execute: impl FnOnce(&mut Client) -> Result<LineOutcome>,
+    ) -> Result<LineOutcome> {
+        self.open_quote =
+            find_open_quote(line).map(|column| OpenQuote { column, is_explained: false });
+        self.guard.execute(client, &command_name(line), line, execute)
+    }
+
+    fn affect_next_line(&self, client: &Client) -> bool {
+        self.open_quote.is_some() || self.guard.has_failures(client)
+    }
+
+    /// If the last line has left a quote open, says what that means for the following ones.
+    fn explain_open_quote(&mut self) {
+        if let Some(quote) = &mut self.open_quote
+            && !quote.is_explained
+        {
+            quote.is_explained = true;
+            print_stderr(&format!(
+                "The quote in column {} of that line is still open, so the rest of the pasted text \
+                 is not sent. {MULTILINE_ADVICE}",
+                quote.column
+            ));
+        }
+    }
+
+    fn forget(&mut self, client: &mut Client) {
+        self.open_quote = None;
+        self.guard.forget_failures(client);
+    }
 }
 
 /// Returns whether the next line was begun before the user could see the last error.
