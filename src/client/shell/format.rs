@@ -3,12 +3,16 @@
 //! One client can store a value that contains the escape sequence for "clear the screen", and
 //! another can read it at the prompt. Printing it unchanged would allow *terminal injection*, so
 //! the format for people escapes such bytes. A script needs the exact value, and gets raw bytes.
+//!
+//! A status or an error is no safer, because a Lua script can return any text as either. Their
+//! control characters are escaped in both formats.
 
 use std::fmt;
 
 use crate::client::Response;
+use crate::client::failure::escape_control_chars;
 
-/// Shows a reply as the interactive prompt does. Bytes that are not printable are escaped.
+/// Shows a reply as the interactive prompt does. Control characters are escaped.
 impl fmt::Display for Response {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         formatter.pad(&format_pretty(self))
@@ -37,8 +41,8 @@ pub(super) fn format_pretty(response: &Response) -> String {
 
 fn format_nested(response: &Response, outer_indent: &str) -> String {
     match response {
-        Response::Simple(status) => status.clone(),
-        Response::Error(code, message) => format!("{code} {message}"),
+        Response::Simple(status) => escape_control_chars(status),
+        Response::Error(code, message) => escape_control_chars(&format!("{code} {message}")),
         Response::Integer(number) => number.to_string(),
         Response::Null => "NOT_FOUND".to_string(),
         Response::Bulk(value) => escape_for_terminal(value),

@@ -24,6 +24,7 @@ use self::format::{format_peers_table, format_pretty, format_raw};
 use self::help::{show_help, unknown_command_text, usage_line};
 use self::piped::DamagePolicy;
 use self::tokenize::split_args;
+use crate::client::failure::escape_control_chars;
 use crate::client::{
     Client, ClientBuilder, Response, SetupTime, tolerate_refusal, with_command_line_advice,
     with_hint,
@@ -299,7 +300,7 @@ fn format_reply(name: &str, args: &[&[u8]], response: &Response) -> String {
         // Escaping the line ends of a report would squeeze it into one line.
         Response::Bulk(report) if returns_report && report.ends_with(b"\n") => {
             let report = String::from_utf8_lossy(report).replace('\r', "");
-            format!("\n{}", report.trim_end())
+            format!("\n{}", escape_control_chars(report.trim_end()))
         }
         Response::Array(rows) if name == "PEERS" && !rows.is_empty() => {
             format!("\n{}", format_peers_table(rows).trim_end())
@@ -378,10 +379,10 @@ pub fn print(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes a line to standard error. If that is closed, this does nothing where `eprintln!` would
-/// panic.
+/// Writes a line to standard error, with its control characters escaped. If standard error is
+/// closed, this does nothing where `eprintln!` would panic.
 pub fn print_stderr(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", escape_control_chars(text));
 }
 
 #[cfg(test)]

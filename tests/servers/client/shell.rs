@@ -5,7 +5,10 @@ use std::io;
 use std::process::Stdio;
 
 use super::clients::{client_command, pipe};
-use crate::common::{Output, Server, Terminal, assert_like, run_client};
+use super::mocks::start_mock_that_always_replies;
+use crate::common::{
+    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client,
+};
 
 /// What a terminal shows during a session. The text after each `> ` is typed by the test.
 const SESSION: &str = r"Connected to server at localhost:PORT
@@ -143,6 +146,43 @@ fn control_characters_in_a_value_are_escaped() {
     // This value looks like the reply to `INFO`, whose line ends are not escaped.
     server.connect().set("k", b"# \x1b[2J\r\n");
     pipe(&server, "GET k\n").expect(0, "Value: # \\x1b[2J\\r\\n\n", "");
+}
+
+/// A Lua script can return any text as a status or as an error.
+#[test]
+fn control_characters_in_a_status_or_an_error_are_escaped() {
+    let server = Server::start(&[]);
+
+    for (result, code) in [("{ok=ARGV[1]}", 0), ("{err=ARGV[1]}", 1), ("{{err=ARGV[1]}}", 0)] {
+        let script = format!("return{result}");
+        let piped = pipe(&server, format!("EVAL {script} 0 \"ERR \\x1b[2J\"\n"));
+        let single = run(client_command(&server, "EVAL").args([&script, "0", "ERR \x1b[2J"]), "");
+
+        for output in [piped, single] {
+            output.expect(code, "…", "…");
+            assert_like(output.stdout + &output.stderr, "…\\x1b[2J\n…");
+        }
+    }
+}
+
+#[test]
+fn no_tool_passes_on_the_control_characters_of_a_server() {
+    let failing = start_mock_that_always_replies("-ERR \x1b[2J");
+    let reporting = start_mock_that_always_replies("$6\r\n\x1b[2J\r\n");
+
+    for (args, input) in [
+        (format!("client {failing} -n 3 PING"), Vec::new()),
+        (format!("client {failing} --delete-prefix a"), Vec::new()),
+        (format!("client {failing}"), encode_pipeline("SET a b")),
+        (format!("client {reporting}"), b"CLIENT LIST\n".to_vec()),
+        (format!("export {failing}"), Vec::new()),
+        (format!("bench {failing}"), Vec::new()),
+    ] {
+        let output = run(&mut kvstore(&args), input);
+
+        let shown = output.stdout + &output.stderr;
+        assert!(shown.contains("\\x1b[2J") && !shown.contains('\x1b'), "{args}: {shown:?}");
+    }
 }
 
 #[test]
