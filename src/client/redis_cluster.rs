@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::commands::unexpected_reply_error;
-use super::server_info::{info, info_field};
+use super::server_info::{info, info_field, reply_text};
 use super::{Client, Response};
 use crate::error::Result;
 
@@ -25,7 +25,8 @@ pub(crate) fn is_sharded(client: &mut Client) -> Result<bool> {
     Ok(mode == Some("cluster") && !is_kvstore)
 }
 
-/// Asks a node for the addresses of the masters that serve slots.
+/// Asks a node for the addresses of the masters that serve slots. If the node is one of them, it is
+/// listed as [`Client::address`].
 ///
 /// Like a redirect, the *slot map* has the addresses that clients are meant to use. `CLUSTER NODES`
 /// has the internal ones, and also lists nodes that are long gone.
@@ -77,8 +78,8 @@ pub(crate) struct ClusterMaster {
 
 /// Returns what a node of a cluster says about itself, or `None` if it is not a master.
 pub(crate) fn describe_self(client: &mut Client) -> Result<Option<ClusterMaster>> {
-    let reply = client.request_checked(&[b"CLUSTER", b"NODES"])?.value().unwrap_or_default();
-    Ok(String::from_utf8_lossy(&reply).lines().find_map(parse_own_line))
+    let reply = client.request_checked(&[b"CLUSTER", b"NODES"])?;
+    Ok(reply_text(b"CLUSTER NODES", &reply)?.lines().find_map(parse_own_line))
 }
 
 /// Parses `id host:port@bus flags master ping pong epoch link slot...`. Returns `None` unless the

@@ -34,8 +34,8 @@ impl Client {
     /// Returns an iterator over the keys that match a glob pattern, in no particular order. The
     /// pattern `*` matches every key.
     ///
-    /// A key that exists during the whole scan is returned exactly once. A key that is added or
-    /// removed in the meantime may or may not be returned.
+    /// A key that exists during the whole scan is returned exactly once, or by Redis at least once.
+    /// A key that is added or removed in the meantime may or may not be returned.
     ///
     /// The iterator borrows the client. To read or delete the keys, collect them first, or use a
     /// second client.

@@ -3,16 +3,38 @@
 //! If a server restarts halfway through an export or a restore, the client reconnects and the copy
 //! may be incomplete. The same holds if Redis evicts keys meanwhile. Both tools detect such
 //! conditions with these functions, which work with this store and with Redis.
+//!
+//! A server may lack a field of `INFO`, because it lacks the feature: this store never evicts, for
+//! example. But a reply that cannot be understood is an error. A default in its place would end up
+//! in a backup, or hide a loss.
 
+use super::commands::unexpected_reply_error;
 use super::{Client, Response};
+use crate::command::parse_unsigned;
 use crate::error::{Error, Result};
-use crate::protocol::resp::parse_integer;
 
 /// Fetches one section of `INFO`, which is a text of `name:value` lines.
 pub(crate) fn info(client: &mut Client, section: &str) -> Result<String> {
     let response = client.request_checked(&[b"INFO", section.as_bytes()])?;
-    let text = response.value().unwrap_or_default();
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    reply_text(b"INFO", &response)
+}
+
+/// Returns the text in the reply to the command `name`, and fails if it is any other reply.
+pub(super) fn reply_text(name: &[u8], reply: &Response) -> Result<String> {
+    match reply {
+        Response::Bulk(text) => Ok(String::from_utf8_lossy(text).into_owned()),
+        _ => Err(unexpected_reply_error(name, reply)),
+    }
+}
+
+/// Sends a request such as `SELECT`, and fails unless the reply is `OK`.
+pub(crate) fn request_ok(client: &mut Client, args: &[&[u8]]) -> Result<()> {
+    let reply = client.request_checked(args)?;
+    if is_ok(&reply) { Ok(()) } else { Err(unexpected_reply_error(args[0], &reply)) }
+}
+
+pub(super) fn is_ok(reply: &Response) -> bool {
+    matches!(reply, Response::Simple(status) if status == "OK")
 }
 
 /// Returns the value of the field `name` in the text of an `INFO` reply.
@@ -20,20 +42,54 @@ pub(crate) fn info_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-/// Notices that a client, which reconnects silently, has ended up at another server process.
+/// Like [`info_field`], and fails if the field is present but is not a number.
+pub(crate) fn info_number(text: &str, name: &str) -> Result<Option<u64>> {
+    let Some(value) = info_field(text, name) else { return Ok(None) };
+
+    match value.parse() {
+        Ok(number) => Ok(Some(number)),
+        Err(_) => Err(Error::Corrupt(format!("unexpected reply to INFO: {name} is {value:?}"))),
+    }
+}
+
+/// Notices that a client, which reconnects silently, has ended up at another server process. That
+/// happens after a restart, and behind a load balancer, which picks a node for each connection.
 pub(crate) struct RestartDetector {
     run_id: Option<String>,
+    /// The client's count of connections when the process was last known to be the same.
+    checked_connection: u64,
 }
 
 impl RestartDetector {
     /// Remembers which process `client` is connected to.
     pub(crate) fn new(client: &mut Client) -> Result<RestartDetector> {
-        Ok(RestartDetector { run_id: run_id(client)? })
+        let run_id = run_id(client)?;
+        Ok(RestartDetector { run_id, checked_connection: client.connection_count })
     }
 
-    /// Returns whether `client` is now connected to another process.
+    /// Returns whether `client` may now be connected to another process.
     pub(crate) fn has_restarted(&self, client: &mut Client) -> Result<bool> {
-        Ok(run_id(client)? != self.run_id)
+        let run_id = run_id(client)?;
+
+        // If a server reports no run id, any new connection may lead to another process.
+        if run_id.is_none() && client.connection_count != self.checked_connection {
+            return Ok(true);
+        }
+        Ok(run_id != self.run_id)
+    }
+
+    /// Returns whether any reply since the last call may have come from another process. This sends
+    /// a request only if the client has reconnected.
+    pub(crate) fn check_new_connections(&mut self, client: &mut Client) -> Result<bool> {
+        if client.connection_count == self.checked_connection {
+            return Ok(false);
+        }
+        let has_restarted = self.has_restarted(client)?;
+
+        // It is too late to ask where a connection has led if it has been replaced as well.
+        let has_missed_connection = client.connection_count > self.checked_connection + 1;
+        self.checked_connection = client.connection_count;
+        Ok(has_restarted || has_missed_connection)
     }
 
     /// Fails if `client` is now connected to another process, and that has no write-ahead log.
@@ -77,7 +133,7 @@ impl EvictionCounter {
 
 fn evicted_keys(client: &mut Client) -> Result<u64> {
     let stats = info(client, "stats")?;
-    Ok(info_field(&stats, "evicted_keys").and_then(|count| count.parse().ok()).unwrap_or(0))
+    Ok(info_number(&stats, "evicted_keys")?.unwrap_or(0))
 }
 
 /// Returns whether the server evicts keys when it needs more memory than its limit allows.
@@ -93,12 +149,16 @@ fn run_id(client: &mut Client) -> Result<Option<String>> {
     Ok(info_field(&text, "run_id").map(str::to_string))
 }
 
-/// Converts a reply to `TIME` into milliseconds since the Unix epoch. Any other reply gives 0.
-pub(crate) fn time_ms(reply: &Response) -> i64 {
-    let Response::Array(parts) = reply else { return 0 };
-    let [Response::Bulk(seconds), Response::Bulk(micros)] = parts.as_slice() else { return 0 };
+/// Converts a reply to `TIME` into milliseconds since the Unix epoch.
+pub(crate) fn time_ms(reply: &Response) -> Result<i64> {
+    parse_time_ms(reply).ok_or_else(|| unexpected_reply_error(b"TIME", reply))
+}
 
-    let seconds = parse_integer(seconds).unwrap_or(0);
-    let micros = parse_integer(micros).unwrap_or(0);
-    seconds * 1_000 + micros / 1_000
+fn parse_time_ms(reply: &Response) -> Option<i64> {
+    let Response::Array(parts) = reply else { return None };
+    let [Response::Bulk(seconds), Response::Bulk(micros)] = parts.as_slice() else { return None };
+
+    let seconds: i64 = parse_unsigned(seconds)?;
+    let micros: i64 = parse_unsigned(micros)?;
+    seconds.checked_mul(1_000)?.checked_add(micros / 1_000)
 }

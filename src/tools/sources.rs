@@ -5,7 +5,11 @@
 //! a slot then migrates from B to A. The keys of that slot are found on neither. So the servers are
 //! examined before and after the scan, and each sign that keys may be missing becomes a *gap*: a
 //! description in words that continue "It is missing …".
+//!
+//! An address is not a node: a load balancer picks a node for each connection. So the connection to
+//! the address that the user has named is kept, and each new connection is checked.
 
+use super::export::reader::{ScannedKeys, scan_keys};
 use crate::client::Client;
 use crate::client::redis_cluster::{ClusterMaster, describe_self, is_sharded, list_masters};
 use crate::client::server_info::{RestartDetector, info, info_field};
@@ -16,6 +20,8 @@ use crate::key_slot::SLOTS;
 pub(super) struct KeySource {
     pub(super) client: Client,
     restart_detector: RestartDetector,
+    /// Whether a part of the scan may have been answered by another process.
+    was_replaced: bool,
     /// In a sharded cluster, what this master said about itself before the scan.
     master: Option<ClusterMaster>,
 }
@@ -28,15 +34,15 @@ pub(super) struct KeySources {
 
 impl KeySources {
     /// Connects to the servers that have the keys of the server or cluster behind `seed`.
-    pub(super) fn find(mut seed: Client) -> Result<KeySources> {
+    pub(super) fn find(seed: Client) -> Result<KeySources> {
         let mut sources = KeySources { servers: Vec::new(), gaps: Vec::new() };
 
-        if is_sharded(&mut seed)? {
-            sources.add_masters(&mut seed)?;
+        let mut seed = KeySource::new(seed)?;
+        if is_sharded(&mut seed.client)? {
+            sources.add_masters(seed)?;
         } else {
-            sources.gaps.extend(check_replica_is_synced(&mut seed)?);
-            let restart_detector = RestartDetector::new(&mut seed)?;
-            sources.servers.push(KeySource { client: seed, restart_detector, master: None });
+            sources.gaps.extend(check_replica_is_synced(&mut seed.client)?);
+            sources.servers.push(seed);
         }
         Ok(sources)
     }
@@ -55,12 +61,21 @@ impl KeySources {
         Ok(gaps)
     }
 
-    fn add_masters(&mut self, seed: &mut Client) -> Result<()> {
-        for address in list_masters(seed)? {
-            match KeySource::open_master(seed, &address) {
+    fn add_masters(&mut self, mut seed: KeySource) -> Result<()> {
+        let mut addresses = list_masters(&mut seed.client)?;
+        let is_seed_a_master = addresses.remove(seed.client.address());
+
+        for address in addresses {
+            match KeySource::open_master(&seed.client, &address) {
                 Ok(server) => self.servers.push(server),
                 Err(error) => self.gaps.push(format!("the keys of the master {address}: {error}")),
             }
+        }
+
+        // The seed is scanned first, before its connection can time out.
+        if is_seed_a_master {
+            seed.master = describe_self(&mut seed.client)?;
+            self.servers.insert(0, seed);
         }
 
         // The seed's list may be out of date, so count the slots that the masters claim themselves.
@@ -85,21 +100,39 @@ impl KeySources {
 }
 
 impl KeySource {
-    fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
-        let mut client = seed.connect_sibling(address)?;
-
+    fn new(mut client: Client) -> Result<KeySource> {
         let restart_detector = RestartDetector::new(&mut client)?;
-        let master = describe_self(&mut client)?;
-        Ok(KeySource { client, restart_detector, master })
+        Ok(KeySource { client, restart_detector, was_replaced: false, master: None })
+    }
+
+    fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
+        let mut server = KeySource::new(seed.connect_sibling(address)?)?;
+        server.master = describe_self(&mut server.client)?;
+        Ok(server)
+    }
+
+    /// Calls [`scan_keys`], and notes if another process may have replied to it or since the last
+    /// call. A check after the scan is not enough, because the client may be back at the first one.
+    pub(super) fn scan_keys(
+        &mut self,
+        cursor: &[u8],
+        pattern: Option<&[u8]>,
+    ) -> Result<ScannedKeys> {
+        let page = scan_keys(&mut self.client, cursor, pattern)?;
+        self.was_replaced |= self.restart_detector.check_new_connections(&mut self.client)?;
+        Ok(page)
     }
 
     fn check_after_scan(&mut self) -> Result<Option<String>> {
-        // The client reconnects by itself. A server that has restarted in between may have lost
-        // keys, and the scan's cursor may no longer mean the same to it.
-        if self.restart_detector.has_restarted(&mut self.client)? {
-            return Ok(Some(
-                "any keys that were skipped when the server restarted: try again".into(),
-            ));
+        // The client reconnects by itself. Another process may lack keys, and the scan's cursor may
+        // not mean the same to it.
+        if self.was_replaced
+            || self.restart_detector.has_restarted(&mut self.client)?
+            || self.restart_detector.check_new_connections(&mut self.client)?
+        {
+            let gap = "any keys that were skipped when the server restarted, or when a new \
+                       connection led to another node: try again";
+            return Ok(Some(gap.into()));
         }
 
         let Some(before) = &self.master else {

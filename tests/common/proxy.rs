@@ -1,7 +1,10 @@
-//! A TCP proxy that limits bandwidth, to simulate a slow network between two nodes.
+//! TCP proxies: one that limits bandwidth, to simulate a slow network between two nodes, and one
+//! that balances connections and counts round trips.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +29,82 @@ pub fn start_slow_proxy(server_port: u16, bytes_per_second: u64) -> u16 {
 
         forward(client, server, Some(bytes_per_second));
     })
+}
+
+/// A proxy that passes each new connection to the next of its servers, and counts round trips.
+pub struct LoadBalancer {
+    pub port: u16,
+    state: Arc<BalancerState>,
+}
+
+#[derive(Default)]
+struct BalancerState {
+    /// Every client's connection so far.
+    connections: Mutex<Vec<TcpStream>>,
+    is_reply_due: AtomicBool,
+    round_trips: AtomicUsize,
+}
+
+impl LoadBalancer {
+    pub fn start(server_ports: &[u16]) -> LoadBalancer {
+        let server_ports = server_ports.to_vec();
+        let state = Arc::new(BalancerState::default());
+        let shared = Arc::clone(&state);
+
+        let port = listen(move |client| {
+            let mut connections = shared.connections.lock().unwrap();
+            let server_port = server_ports[connections.len() % server_ports.len()];
+            connections.push(client.try_clone().unwrap());
+            drop(connections);
+
+            let server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+            thread::scope(|scope| {
+                scope.spawn(|| relay(&server, &client, || shared.note_reply()));
+                relay(&client, &server, || shared.note_request());
+            });
+        });
+        LoadBalancer { port, state }
+    }
+
+    /// Returns how often a client has spoken first, or after a reply.
+    pub fn count_round_trips(&self) -> usize {
+        self.state.round_trips.load(Ordering::SeqCst)
+    }
+
+    /// Closes all connections, so that their clients have to open new ones.
+    pub fn disconnect(&self) {
+        for connection in self.state.connections.lock().unwrap().iter() {
+            let _ = connection.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+impl BalancerState {
+    fn note_request(&self) {
+        if !self.is_reply_due.swap(true, Ordering::SeqCst) {
+            self.round_trips.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    fn note_reply(&self) {
+        self.is_reply_due.store(false, Ordering::SeqCst);
+    }
+}
+
+/// Like [`forward`] at full speed, and calls `before_write` for each chunk.
+fn relay(mut from: &TcpStream, mut to: &TcpStream, before_write: impl Fn()) {
+    let _ = to.set_nodelay(true);
+    let mut chunk = vec![0; super::MIB];
+
+    while let Ok(len @ 1..) = from.read(&mut chunk) {
+        before_write();
+        if to.write_all(&chunk[..len]).is_err() {
+            break;
+        }
+    }
+
+    let _ = from.shutdown(Shutdown::Both);
+    let _ = to.shutdown(Shutdown::Both);
 }
 
 /// Copies bytes until either connection ends, and then closes both.

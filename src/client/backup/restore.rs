@@ -19,9 +19,12 @@
 //! A restore is not atomic: keys that were written before an error stay.
 
 use super::slot_router::SlotRouter;
+use crate::client::commands::unexpected_reply_error;
 use crate::client::missing_keys::MissingKeys;
 use crate::client::redis_cluster::is_sharded;
-use crate::client::server_info::{EvictionCounter, RestartDetector, info, info_field, time_ms};
+use crate::client::server_info::{
+    EvictionCounter, RestartDetector, info, info_field, is_ok, request_ok, time_ms,
+};
 use crate::client::session::OwnedRequest;
 use crate::client::shell::print_stderr;
 use crate::client::{Client, Response};
@@ -70,7 +73,7 @@ struct RestoreTarget {
 
 impl RestoreTarget {
     fn inspect(client: &mut Client) -> Result<RestoreTarget> {
-        let server_time_ms = time_ms(&client.request_checked(&[b"TIME"])?);
+        let server_time_ms = time_ms(&client.request_checked(&[b"TIME"])?)?;
         Ok(RestoreTarget {
             clock_ahead_ms: server_time_ms - now_ms() as i64,
             is_sharded: is_sharded(client)?,
@@ -87,6 +90,15 @@ impl RestoreTarget {
 
         let server_time_ms = now_ms() as i64 + self.clock_ahead_ms;
         option == b"PXAT" && expiry_ms < server_time_ms + REMAINING_TTL_MS_MIN
+    }
+
+    /// Returns why a `SET` that got `reply` does not count as written, or `None` if it does.
+    fn reason_for_refusal(&self, reply: Response) -> Option<String> {
+        match reply {
+            Response::Error(_, message) => Some(self.explain_refusal(message)),
+            reply if is_ok(&reply) => None,
+            reply => Some(unexpected_reply_error(b"SET", &reply).to_string()),
+        }
     }
 
     /// Adds the cause to the `message` with which the server has refused a `SET`, if it is known.
@@ -131,8 +143,10 @@ pub(in crate::client) struct Restore {
 
     /// The number of keys that the server has stored.
     written: u64,
-    /// The number of keys that already existed when their batch was sent.
+    /// How many of those keys already existed when their batch was sent.
     replaced: u64,
+    /// Whether `replaced` may be too low, because the server has not answered an `EXISTS`.
+    is_replaced_unknown: bool,
     /// The number of keys that were skipped because they had expired.
     expired: u64,
     /// The number of keys that the servers have evicted meanwhile. Redis does not say which ones,
@@ -180,7 +194,7 @@ impl Restore {
 
         self.select_error = None;
         if client.session.database() != self.original_database {
-            client.request_checked(&[b"SELECT", self.original_database.to_string().as_bytes()])?;
+            request_ok(client, &[b"SELECT", self.original_database.to_string().as_bytes()])?;
         }
         Ok(())
     }
@@ -219,10 +233,8 @@ impl Restore {
         // Cluster refuses a request whose keys are in different slots.
         let keys: Vec<&[u8]> = batch.iter().map(key_of).collect();
         let keys_per_request = if target.is_sharded { 1 } else { keys.len() };
-        let mut requests: Vec<Vec<&[u8]>> = Vec::new();
-        for keys in keys.chunks(keys_per_request) {
-            requests.push([&[&b"EXISTS"[..]], keys].concat());
-        }
+        let mut requests: Vec<Vec<&[u8]>> =
+            keys.chunks(keys_per_request).map(exists_request).collect();
 
         let exists_count = requests.len();
         for request in &batch {
@@ -231,22 +243,49 @@ impl Restore {
 
         let mut exists_replies = target.router.send(client, &requests)?;
         let set_replies = exists_replies.split_off(exists_count);
+        let refusals: Vec<Option<String>> =
+            set_replies.into_iter().map(|reply| target.reason_for_refusal(reply)).collect();
 
-        let mut refusals = Vec::new();
-        for (key, reply) in keys.into_iter().zip(set_replies) {
-            if let Response::Error(_, message) = reply {
-                refusals.push((key, target.explain_refusal(message)));
+        let groups = keys.chunks(keys_per_request).zip(refusals.chunks(keys_per_request));
+        for ((keys, refusals), exists_reply) in groups.zip(exists_replies) {
+            self.count_results(client, keys, refusals, &exists_reply)?;
+        }
+        Ok(())
+    }
+
+    /// Counts what has happened to the `keys` of one `EXISTS`. `refusals` has an item for each key.
+    fn count_results(
+        &mut self,
+        client: &mut Client,
+        keys: &[&[u8]],
+        refusals: &[Option<String>],
+        exists_reply: &Response,
+    ) -> Result<()> {
+        let mut refused_keys = Vec::new();
+        for (&key, refusal) in keys.iter().zip(refusals) {
+            match refusal {
+                Some(reason) => {
+                    self.missing.add(key, reason.clone());
+                    refused_keys.push(key);
+                }
+                None => self.written += 1,
             }
         }
-
-        self.written += (batch.len() - refusals.len()) as u64;
-        for (key, reason) in refusals {
-            self.missing.add(key, reason);
+        if refused_keys.len() == keys.len() {
+            return Ok(());
         }
-        for reply in exists_replies {
-            if let Response::Integer(existing) = reply {
-                self.replaced += existing as u64;
+
+        // A refused key has not been replaced. It has not changed either, so it can be counted now.
+        let mut kept_reply = Response::Integer(0);
+        if !refused_keys.is_empty() {
+            kept_reply = client.request(&exists_request(&refused_keys))?;
+        }
+
+        match (exists_reply, kept_reply) {
+            (&Response::Integer(existing), Response::Integer(kept)) if existing >= kept => {
+                self.replaced += existing.abs_diff(kept);
             }
+            _ => self.is_replaced_unknown = true,
         }
         Ok(())
     }
@@ -270,9 +309,14 @@ impl Restore {
         }
         let result = self.confirm(client);
 
+        let replaced = if self.is_replaced_unknown {
+            "unknown".to_string()
+        } else {
+            self.replaced.to_string()
+        };
         print_stderr(&format!(
-            "keys written: {} (replaced: {}), skipped because they had expired: {}",
-            self.written, self.replaced, self.expired
+            "keys written: {} (replaced: {replaced}), skipped because they had expired: {}",
+            self.written, self.expired
         ));
         let accepted_all = self.missing.is_empty();
         for text in self.missing.texts() {
@@ -316,10 +360,15 @@ impl Restore {
 
         self.select_error = match client.request(&[b"SELECT", database])? {
             Response::Error(_, message) => Some(message),
-            _ => None,
+            reply if is_ok(&reply) => None,
+            reply => return Err(unexpected_reply_error(b"SELECT", &reply)),
         };
         Ok(())
     }
+}
+
+fn exists_request<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    [&[&b"EXISTS"[..]], keys].concat()
 }
 
 /// Returns the key of a `SET` request.

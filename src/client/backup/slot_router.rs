@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::client::redis_cluster::node_address;
-use crate::client::server_info::{EvictionCounter, RestartDetector};
+use crate::client::server_info::{EvictionCounter, RestartDetector, request_ok};
 use crate::client::{Client, Response};
 use crate::error::Result;
 use crate::key_slot::slot;
@@ -193,7 +193,7 @@ impl MasterConnection {
     fn send(&mut self, database: u32, pipeline: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
         // A Valkey Cluster can have several databases.
         if self.client.session.database() != database {
-            self.client.request_checked(&[b"SELECT", database.to_string().as_bytes()])?;
+            request_ok(&mut self.client, &[b"SELECT", database.to_string().as_bytes()])?;
         }
         self.client.pipeline(pipeline)
     }

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::client::server_info::{info, info_field};
-use crate::error::Result;
+use crate::client::server_info::{info, info_field, info_number};
+use crate::error::{Error, Result};
 use crate::locks::poll;
 use crate::types::Index;
 
@@ -44,13 +44,18 @@ fn not_synced_reason(section: &str) -> Option<&str> {
 /// leader, its log may therefore end with acknowledged writes that no read returns. Outside Raft
 /// mode there is no such log, and the check always passes.
 pub(super) fn check_log_applied(client: &mut Client) -> Result<Option<String>> {
+    let section = info(client, "replication")?;
+    if info_field(&section, "raft_role").is_none() {
+        return Ok(None);
+    }
+
     // Determine the target only once, or new writes would keep moving it.
-    let target = RaftLogInfo::parse(&info(client, "replication")?).highest_known_index();
+    let target = RaftLogInfo::parse(&section)?.highest_known_index();
 
     let section = poll_replication_info(client, |section| {
-        RaftLogInfo::parse(section).unapplied_up_to(target) == 0
+        RaftLogInfo::parse(section).is_ok_and(|log| log.unapplied_up_to(target) == 0)
     })?;
-    let log = RaftLogInfo::parse(&section);
+    let log = RaftLogInfo::parse(&section)?;
     let unapplied = log.unapplied_up_to(target);
     if unapplied == 0 {
         return Ok(None);
@@ -96,15 +101,14 @@ struct RaftLogInfo {
 }
 
 impl RaftLogInfo {
-    /// Parses the section. Outside Raft mode the fields are absent, and are all taken to be 0.
-    fn parse(section: &str) -> Self {
-        RaftLogInfo {
-            last_index: number_field(section, "raft_last_index"),
-            durable_index: number_field(section, "raft_durable_index"),
-            commit_index: number_field(section, "raft_commit_index"),
-            applied_index: number_field(section, "raft_applied_index"),
-            entries_missing: number_field(section, "raft_entries_missing"),
-        }
+    fn parse(section: &str) -> Result<Self> {
+        Ok(RaftLogInfo {
+            last_index: required_number(section, "raft_last_index")?,
+            durable_index: required_number(section, "raft_durable_index")?,
+            commit_index: required_number(section, "raft_commit_index")?,
+            applied_index: required_number(section, "raft_applied_index")?,
+            entries_missing: required_number(section, "raft_entries_missing")?,
+        })
     }
 
     /// Returns the index of the last entry that the node either has or has heard of.
@@ -122,8 +126,9 @@ impl RaftLogInfo {
     }
 }
 
-fn number_field(section: &str, name: &str) -> u64 {
-    info_field(section, name).and_then(|value| value.parse().ok()).unwrap_or(0)
+fn required_number(section: &str, name: &str) -> Result<u64> {
+    let number = info_number(section, name)?;
+    number.ok_or_else(|| Error::Corrupt(format!("unexpected reply to INFO: {name} is missing")))
 }
 
 /// Requests `INFO replication` until `is_caught_up` accepts it, the request fails, or

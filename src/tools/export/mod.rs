@@ -8,7 +8,8 @@
 //!
 //! The export lists the keys with `SCAN`, so the node keeps serving its other clients. The result
 //! is therefore not a point-in-time snapshot. A key that exists throughout the export appears
-//! exactly once, with a value that it had at some time during the export.
+//! exactly once, with a value that it had at some time during the export. Only Redis may list a key
+//! twice, which changes nothing but the counts.
 //!
 //! An incomplete backup must never pass for a complete one. If some data cannot be exported, the
 //! export still writes the rest, but then fails with a message that says what is missing and how to
@@ -37,11 +38,11 @@ use super::sources::{KeySource, KeySources};
 use crate::client::Client;
 use crate::client::backup::{BackupWriter, PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMARY_SUFFIX};
 use crate::client::missing_keys::MissingKeys;
-use crate::client::server_info::{EvictionCounter, info, info_field};
+use crate::client::server_info::{EvictionCounter, info, info_field, request_ok};
 use crate::error::{Error, Result};
 use crate::options::ExportOptions;
 use completeness::{check_fully_synced, check_log_applied};
-use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases, scan_keys};
+use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases};
 
 const OUTPUT_BUFFER_BYTES: usize = 1 << 20;
 
@@ -96,7 +97,7 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
         eviction_counters.push(EvictionCounter::new(client)?);
 
         if options.stale {
-            client.request_checked(&[b"READONLY"])?;
+            request_ok(client, &[b"READONLY"])?;
             missing.extend(check_log_applied(client)?);
         } else {
             missing.extend(check_fully_synced(client)?);
@@ -133,8 +134,9 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
     // This comes after the end marker, because evicted keys do not make the backup unusable.
     if evicted > 0 {
         missing.push(format!(
-            "up to {evicted} keys that the server evicted meanwhile: raise its maxmemory, or stop \
-             its writers"
+            "up to {evicted} keys that the server evicted meanwhile: try again, because even an \
+             idle Redis needs memory for its first export. If that fails too, raise its \
+             maxmemory, or stop its writers"
         ));
     }
 
@@ -188,20 +190,20 @@ impl Exporter {
                 self.backup.write_select(database).map_err(write_error)?;
             }
 
-            for KeySource { client, .. } in servers.iter_mut() {
-                client.request_checked(&[b"SELECT", database.to_string().as_bytes()])?;
-                self.write_selected_database(client)?;
+            for server in servers.iter_mut() {
+                request_ok(&mut server.client, &[b"SELECT", database.to_string().as_bytes()])?;
+                self.write_selected_database(server)?;
             }
         }
         Ok(())
     }
 
-    fn write_selected_database(&mut self, client: &mut Client) -> Result<()> {
+    fn write_selected_database(&mut self, server: &mut KeySource) -> Result<()> {
         let mut reader = ValueReader::default();
         let mut cursor = INITIAL_CURSOR.to_vec();
         loop {
-            let page = scan_keys(client, &cursor, None)?;
-            let values = reader.read(client, &page.keys)?;
+            let page = server.scan_keys(&cursor, None)?;
+            let values = reader.read(&mut server.client, &page.keys)?;
 
             for (key, fetched) in page.keys.iter().zip(values) {
                 match fetched {

@@ -18,13 +18,18 @@ const SCAN_COUNT: &[u8] = b"100";
 /// The cursor with which a `SCAN` begins, and which the server returns when the scan is complete.
 pub(crate) const INITIAL_CURSOR: &[u8] = b"0";
 
-/// The expiry time that `MGETPXAT` returns for a key that never expires.
-const NO_EXPIRY: i64 = -1;
+/// What `MGETPXAT` and `PTTL` return for a key that never expires.
+pub(super) const NO_EXPIRY: i64 = -1;
 
 /// Returns the databases that have keys.
 pub(super) fn list_databases(client: &mut Client) -> Result<Vec<u32>> {
     let keyspace = info(client, "keyspace")?;
-    Ok(keyspace.lines().filter_map(database_number).collect())
+
+    let mut databases = Vec::new();
+    for line in keyspace.lines().filter(|line| line.starts_with("db")) {
+        databases.push(database_number(line).ok_or_else(|| unexpected_reply_error("INFO"))?);
+    }
+    Ok(databases)
 }
 
 /// Parses the number from a line of `INFO keyspace`, such as `db3:keys=10,expires=0`.
@@ -89,6 +94,9 @@ impl ValueReader {
         client: &mut Client,
         keys: &[Vec<u8>],
     ) -> Result<Vec<FetchedValue>> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
         if let Some(redis) = &self.redis {
             return redis.read(client, keys);
         }
@@ -97,7 +105,7 @@ impl ValueReader {
         args.extend(keys.iter().map(Vec::as_slice));
 
         match client.request(&args)? {
-            Response::Array(parts) if parts.len() == 2 * keys.len() => Ok(parse_mgetpxat(parts)),
+            Response::Array(parts) if parts.len() == 2 * keys.len() => parse_mgetpxat(parts),
             Response::Error(_, reason) if reason.starts_with(UNKNOWN_COMMAND) => {
                 self.redis.insert(RedisReader::new(client)?).read(client, keys)
             }
@@ -119,21 +127,23 @@ impl ValueReader {
 }
 
 /// Parses the reply to `MGETPXAT`, which has a value and then an expiry time for each key.
-fn parse_mgetpxat(parts: Vec<Response>) -> Vec<FetchedValue> {
+fn parse_mgetpxat(parts: Vec<Response>) -> Result<Vec<FetchedValue>> {
     let mut values = Vec::new();
 
     let mut parts = parts.into_iter();
-    while let Some(value) = parts.next() {
-        if let Some(Response::Integer(expiry)) = parts.next()
-            && let Response::Bulk(value) = value
-        {
-            let expires_at_ms = if expiry == NO_EXPIRY { None } else { Some(expiry) };
-            values.push(FetchedValue::Found { value, expires_at_ms });
-        } else {
-            values.push(FetchedValue::Absent);
-        }
+    while let (Some(value), Some(expiry)) = (parts.next(), parts.next()) {
+        values.push(match (value, expiry) {
+            (Response::Null, Response::Integer(_)) => FetchedValue::Absent,
+            (Response::Bulk(value), Response::Integer(NO_EXPIRY)) => {
+                FetchedValue::Found { value, expires_at_ms: None }
+            }
+            (Response::Bulk(value), Response::Integer(expiry_ms @ 0..)) => {
+                FetchedValue::Found { value, expires_at_ms: Some(expiry_ms) }
+            }
+            _ => return Err(unexpected_reply_error("MGETPXAT")),
+        });
     }
-    values
+    Ok(values)
 }
 
 pub(super) fn unexpected_reply_error(command: &str) -> Error {

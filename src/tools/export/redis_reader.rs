@@ -8,7 +8,7 @@
 //! - If it is full and cannot evict, Redis 7.0 refuses to queue even a read. The reader then reads
 //!   without a transaction.
 
-use super::reader::{FetchedValue, unexpected_reply_error};
+use super::reader::{FetchedValue, NO_EXPIRY, unexpected_reply_error};
 use crate::client::server_info::{may_evict, time_ms};
 use crate::client::{Client, Response, with_hint};
 use crate::error::Result;
@@ -20,6 +20,9 @@ const GROUP_BYTES_MAX: usize = 16 * 1024;
 /// About how many bytes the requests and replies for one key take, apart from the key and its
 /// value.
 const OVERHEAD_BYTES_PER_KEY: usize = 128;
+
+/// What `PTTL` returns for a key that does not exist.
+const NO_SUCH_KEY: i64 = -2;
 
 /// Reads from one Redis or Valkey server.
 pub(super) struct RedisReader {
@@ -132,16 +135,34 @@ fn read_without_transactions(client: &mut Client, keys: &[Vec<u8>]) -> Result<Ve
 
 /// Combines the replies to `TIME`, `GET` and `PTTL` for one key.
 fn parse_value(time: &Response, value: Response, ttl: Response) -> Result<FetchedValue> {
-    match (value, ttl) {
-        (Response::Error(code, message), _) | (_, Response::Error(code, message)) => {
-            Ok(FetchedValue::Refused { reason: with_hint(&code, &message) })
+    let value = match value {
+        Response::Bulk(value) => value,
+        Response::Null => return Ok(FetchedValue::Absent),
+        Response::Error(code, message) => {
+            return Ok(FetchedValue::Refused { reason: with_hint(&code, &message) });
         }
-        (Response::Null, _) => Ok(FetchedValue::Absent),
-        (Response::Bulk(value), Response::Integer(ttl_ms)) => {
-            // `PTTL` is relative, so add the server's time. This machine's clock may differ.
-            let expires_at_ms = if ttl_ms < 0 { None } else { Some(time_ms(time) + ttl_ms) };
-            Ok(FetchedValue::Found { value, expires_at_ms })
+        _ => return Err(unexpected_reply_error("GET")),
+    };
+
+    let ttl_ms = match ttl {
+        Response::Integer(ttl_ms @ 0..) => ttl_ms,
+        Response::Integer(NO_EXPIRY) => {
+            return Ok(FetchedValue::Found { value, expires_at_ms: None });
         }
-        _ => Err(unexpected_reply_error("GET")),
+        // Before Redis 6.0.15 and 6.2.5, a key can expire in the middle of a transaction.
+        Response::Integer(NO_SUCH_KEY) => return Ok(FetchedValue::Absent),
+        Response::Error(code, message) => {
+            return Ok(FetchedValue::Refused { reason: with_hint(&code, &message) });
+        }
+        _ => return Err(unexpected_reply_error("PTTL")),
+    };
+
+    // `PTTL` is relative, so add the server's time. This machine's clock may differ.
+    if let Response::Error(code, message) = time {
+        let reason =
+            format!("their expiry times need the command TIME: {}", with_hint(code, message));
+        return Ok(FetchedValue::Refused { reason });
     }
+    let expires_at_ms = time_ms(time)?.saturating_add(ttl_ms);
+    Ok(FetchedValue::Found { value, expires_at_ms: Some(expires_at_ms) })
 }

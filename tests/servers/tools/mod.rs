@@ -5,6 +5,8 @@
 //! - Every format of a backup can be restored, and a damaged block is never written:
 //!   `damaged_backups.rs`.
 //! - Data moves into and out of Redis, and no loss on the way is silent: `redis_migration.rs`.
+//! - Neither tool puts a default in the place of a reply that it does not understand:
+//!   `unexpected_replies.rs`.
 //! - The benchmark reports what it has measured, including stalls and failures: `benchmark.rs`.
 //! - Prometheus and its tools read correct metrics, and the trace log follows a write:
 //!   `monitoring.rs`.
@@ -20,3 +22,4 @@ mod exports;
 mod monitoring;
 mod redis_migration;
 mod restores;
+mod unexpected_replies;

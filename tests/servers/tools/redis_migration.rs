@@ -3,16 +3,15 @@
 //!
 //! A Redis Cluster needs a few seconds to form, so those tests run only in CI.
 
-use std::io::{BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 
 use kvstore::client::{Client, Response};
 
 use super::datasets::{Dataset, fill, read_dataset, restore};
 use crate::common::{
-    Output, RawConnection, Redis, Server, encode_pipeline, export, free_port, have_redis, kvstore,
-    listen, redis_cli, require, run_client, run_kvstore, spawn, split_byte_args, start_and_connect,
-    wait_for_text, wait_until,
+    LoadBalancer, Output, RawConnection, Redis, Server, encode_pipeline, export, free_port,
+    have_redis, kvstore, redis_cli, require, run_client, run_kvstore, spawn, split_byte_args,
+    start_and_connect, wait_for_text, wait_until,
 };
 
 /// The number of keys in [`make_numbered_backup`].
@@ -155,13 +154,52 @@ fn a_restore_reports_that_redis_has_evicted_keys() {
     output.expect(1, "", "keys written: 30 …the server evicted … keys…");
 }
 
+/// The usual ACL for a backup refuses `TIME`, without which a `PTTL` cannot be made absolute.
 #[test]
-fn a_restore_into_an_old_redis_names_the_version_that_it_needs() {
-    let old_redis = listen(imitate_redis_6_0);
+fn an_export_without_the_servers_time_reports_the_keys_that_expire() {
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    RawConnection::connect(redis.port).check(
+        "SET session v EX 3600; SET name Ada                  -> +OK; +OK
+         ACL SETUSER default -@all +@read +@connection +info -> +OK",
+    );
 
-    let output = restore(old_redis, encode_pipeline("SET a 1; SET b 2 PXAT 9999999999999"));
+    let exported = export_from(redis.port);
 
-    output.expect(1, "", "keys written: 1 …'b'…need Redis 6.2 or later…has version 6.0.16\n");
+    exported.expect(1, "…Ada…", "exported 1 keys…It is missing 1 keys, 'session': …TIME…");
+    assert!(!exported.stdout.contains("session"), "{}", exported.stdout);
+}
+
+/// These are the permissions that the manual lists.
+#[test]
+fn an_export_and_a_restore_need_only_a_few_commands() {
+    require!(have_redis());
+    let redis = Redis::start(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    RawConnection::connect(redis.port).check(
+        "SELECT 1; SET session v EX 3600                           -> +OK; +OK
+         ACL SETUSER default -@all +acl +info +time +select        -> +OK
+         ACL SETUSER default +dbsize +scan +strlen +get +pttl      -> +OK
+         ACL SETUSER default +exists +set                          -> +OK",
+    );
+
+    let backup = export_from(redis.port).success();
+
+    restore(redis.port, backup).expect(0, "", "keys written: 1 (replaced: 1)…");
+}
+
+#[test]
+fn a_key_that_redis_refuses_does_not_count_as_replaced() {
+    require!(have_redis());
+    let redis = Redis::start(&[]);
+    let mut connection = RawConnection::connect(redis.port);
+    connection.check("MSET a 1 b 1 -> +OK");
+
+    // An expiry time of zero is invalid.
+    let requests = encode_pipeline("SET a 2; SET b 2 EX 0; SET c 2");
+    restore(redis.port, &requests).expect(1, "", "keys written: 2 (replaced: 1)…");
+
+    connection.check("CONFIG SET maxmemory 1 -> +OK");
+    restore(redis.port, &requests).expect(1, "", "keys written: 0 (replaced: 0)…");
 }
 
 #[test]
@@ -192,6 +230,19 @@ fn data_moves_into_a_redis_cluster_and_back_in_ci() {
     deleted.expect(0, &format!("{KEYS_WITH_PREFIX}\n"), "");
     let remaining: usize = masters.iter().map(RedisMaster::count_keys).sum();
     assert_eq!(remaining, KEY_COUNT - KEYS_WITH_PREFIX);
+}
+
+#[test]
+#[ignore = "starts a Redis Cluster"]
+fn a_redis_cluster_behind_a_load_balancer_is_read_in_full_in_ci() {
+    require!(have_redis());
+    let masters = start_redis_cluster();
+    let balancer = LoadBalancer::start(&masters.each_ref().map(RedisMaster::port));
+
+    restore(balancer.port, make_numbered_backup()).success();
+
+    export_from(balancer.port).expect(0, "…", "exported 300 keys…");
+    run_client(balancer.port, "--delete-prefix key").expect(0, "300\n", "");
 }
 
 /// An export reads one master after the other, so it could miss a key that moves between them.
@@ -281,23 +332,6 @@ fn set_large_values(connection: &mut RawConnection, count: usize) {
 fn limit_free_memory(connection: &mut RawConnection, free_bytes: i64) {
     let limit = connection.info_number("used_memory") as i64 + free_bytes;
     connection.check(&format!("CONFIG SET maxmemory {limit} -> +OK"));
-}
-
-/// A handler for [`listen`] that reports an old version of Redis, and accepts every request that
-/// has no `PXAT`.
-fn imitate_redis_6_0(stream: TcpStream) {
-    let mut stream = BufReader::new(stream);
-
-    while let Ok(Response::Array(request)) = Response::read(&mut stream) {
-        let reply = if request.contains(&Response::Bulk("PXAT".into())) {
-            "-ERR syntax error\r\n"
-        } else if request[0] == Response::Bulk("INFO".into()) {
-            "$20\r\nredis_version:6.0.16\r\n"
-        } else {
-            "+OK\r\n"
-        };
-        stream.get_mut().write_all(reply.as_bytes()).unwrap();
-    }
 }
 
 /// Starts a Redis Cluster whose masters own [`SLOT_RANGES`], and waits until it has formed.
