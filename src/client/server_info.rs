@@ -136,11 +136,19 @@ fn evicted_keys(client: &mut Client) -> Result<u64> {
     Ok(info_number(&stats, "evicted_keys")?.unwrap_or(0))
 }
 
-/// Returns whether the server evicts keys when it needs more memory than its limit allows.
-pub(crate) fn may_evict(client: &mut Client) -> Result<bool> {
+/// Returns how many more bytes the server can use before it evicts keys, or `None` if it never
+/// does.
+pub(crate) fn room_before_eviction(client: &mut Client) -> Result<Option<u64>> {
     let memory = info(client, "memory")?;
-    let has_limit = info_field(&memory, "maxmemory").is_some_and(|limit| limit != "0");
-    Ok(has_limit && info_field(&memory, "maxmemory_policy") != Some("noeviction"))
+
+    let Some(limit @ 1..) = info_number(&memory, "maxmemory")? else { return Ok(None) };
+    if info_field(&memory, "maxmemory_policy") == Some("noeviction") {
+        return Ok(None);
+    }
+
+    // A server that does not say how much it uses may be full.
+    let used = info_number(&memory, "used_memory")?.unwrap_or(limit);
+    Ok(Some(limit.saturating_sub(used)))
 }
 
 /// Fetches the server's run id, which is different after each restart.

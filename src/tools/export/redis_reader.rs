@@ -4,22 +4,27 @@
 //!
 //! - Replies count towards its `maxmemory` until they are sent. Asking for a hundred large values
 //!   at once would make it evict the very keys that are being exported. So if the server may evict,
-//!   the reader asks for the sizes first, and then for a few kilobytes at a time.
+//!   the reader asks for the sizes first, and then for as much at a time as the free memory
+//!   allows.
 //! - If it is full and cannot evict, Redis 7.0 refuses to queue even a read. The reader then reads
 //!   without a transaction.
 
 use super::reader::{FetchedValue, NO_EXPIRY, unexpected_reply_error};
-use crate::client::server_info::{may_evict, time_ms};
+use crate::client::server_info::{room_before_eviction, time_ms};
 use crate::client::{Client, Response, with_hint};
 use crate::error::Result;
 
-/// How many bytes to ask for at once if the server may evict. A larger value is read by itself.
+/// How many bytes to ask for at once even if the server is full. A larger value is read by itself.
 /// Redis has a buffer of this size for each client anyway.
-const GROUP_BYTES_MAX: usize = 16 * 1024;
+const GROUP_BYTES_MIN: u64 = 16 * 1024;
+
+/// One group may take this fraction of the free memory. Redis needs more memory for a reply than
+/// its length, and other clients need some too.
+const FREE_MEMORY_DIVISOR: u64 = 4;
 
 /// About how many bytes the requests and replies for one key take, apart from the key and its
 /// value.
-const OVERHEAD_BYTES_PER_KEY: usize = 128;
+const OVERHEAD_BYTES_PER_KEY: u64 = 128;
 
 /// What `PTTL` returns for a key that does not exist.
 const NO_SUCH_KEY: i64 = -2;
@@ -31,7 +36,7 @@ pub(super) struct RedisReader {
 
 impl RedisReader {
     pub(super) fn new(client: &mut Client) -> Result<RedisReader> {
-        Ok(RedisReader { may_evict: may_evict(client)? })
+        Ok(RedisReader { may_evict: room_before_eviction(client)?.is_some() })
     }
 
     /// Reads `keys`, and returns one result for each of them, in the same order.
@@ -49,8 +54,11 @@ impl RedisReader {
     }
 }
 
-/// Splits `keys` into groups whose values fit into [`GROUP_BYTES_MAX`].
+/// Splits `keys` into groups whose values fit into the memory that the server has free now.
 fn group_by_size<'a>(client: &mut Client, keys: &'a [Vec<u8>]) -> Result<Vec<&'a [Vec<u8>]>> {
+    let Some(free_bytes) = room_before_eviction(client)? else { return Ok(vec![keys]) };
+    let group_bytes_max = (free_bytes / FREE_MEMORY_DIVISOR).max(GROUP_BYTES_MIN);
+
     let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", &key[..]]).collect();
     let lengths = client.pipeline(&requests)?;
 
@@ -58,12 +66,17 @@ fn group_by_size<'a>(client: &mut Client, keys: &'a [Vec<u8>]) -> Result<Vec<&'a
     let mut group_start = 0;
     let mut group_bytes = 0;
     for (index, length) in lengths.into_iter().enumerate() {
-        // A key that is not a string gets an error now, and again when it is read.
-        let value_bytes = if let Response::Integer(bytes) = length { bytes as usize } else { 0 };
-        let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() + value_bytes;
+        let value_bytes = match length {
+            Response::Integer(bytes @ 0..) => bytes as u64,
+            // A key that is not a string gets the same short error when it is read.
+            Response::Error(code, _) if code == "WRONGTYPE" => 0,
+            // A value of unknown size is read by itself.
+            _ => group_bytes_max,
+        };
+        let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() as u64 + value_bytes;
 
         let is_group_empty = index == group_start;
-        if !is_group_empty && group_bytes + bytes > GROUP_BYTES_MAX {
+        if !is_group_empty && bytes > group_bytes_max.saturating_sub(group_bytes) {
             groups.push(&keys[group_start..index]);
             group_start = index;
             group_bytes = 0;

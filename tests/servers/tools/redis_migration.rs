@@ -104,6 +104,25 @@ fn an_export_does_not_make_redis_evict_keys() {
 }
 
 #[test]
+fn a_redis_that_may_evict_is_read_in_large_batches_while_it_has_room() {
+    // This is far fewer than one for each key.
+    const ROUND_TRIPS_MAX: usize = 50;
+
+    require!(have_redis());
+    let redis = Redis::start(&["--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru"]);
+    let mut connection = RawConnection::connect(redis.port);
+    for number in 0..KEY_COUNT {
+        connection.set(format!("page:{number}"), "x".repeat(10_000));
+    }
+    let balancer = LoadBalancer::start(&[redis.port]);
+
+    export_from(balancer.port).expect(0, "…", "exported 300 keys…");
+
+    let round_trips = balancer.count_round_trips();
+    assert!(round_trips < ROUND_TRIPS_MAX, "{round_trips} round trips");
+}
+
+#[test]
 fn an_export_reports_evicted_keys_and_its_backup_still_restores() {
     require!(have_redis());
     let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
