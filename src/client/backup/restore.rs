@@ -220,6 +220,11 @@ impl Restore {
         self.missing.add(key_of(request), reason.to_string());
     }
 
+    /// Returns whether any keys are waiting to be sent.
+    pub(in crate::client) fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
     /// Sends the batch, and counts the results.
     pub(in crate::client) fn flush(&mut self, client: &mut Client) -> Result<()> {
         let batch = std::mem::take(&mut self.batch);

@@ -18,9 +18,10 @@
 //!
 //! This module sends nothing, so the same code can check the input before it is executed.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufRead, ErrorKind, Read};
 
 use super::log_lines::is_log_line;
+use super::read_ahead::StdinBuffer;
 use crate::client::Response;
 use crate::client::backup::{BackupFault, BackupVerifier, VerifierStep};
 use crate::client::session::OwnedRequest;
@@ -227,13 +228,31 @@ impl<R: BufRead> InputReader<R> {
     }
 }
 
-impl<R: Read> InputReader<BufReader<R>> {
-    /// Returns whether the next item is a request that has arrived in full, so that reading it
-    /// cannot block.
-    pub(super) fn has_request_ready(&self) -> bool {
-        let next = Response::read(&mut self.input.buffer());
-        matches!(next, Ok(Response::Array(args)) if !args.is_empty())
+impl InputReader<StdinBuffer> {
+    /// Returns whether the next line or request has arrived in full, so that reading it cannot
+    /// block. This must not be called inside a backup, where an item can take many requests.
+    pub(super) fn has_item_ready(&mut self) -> bool {
+        while !starts_with_whole_item(self.input.buffered()) {
+            if !self.input.read_ahead() {
+                return false;
+            }
+        }
+        true
     }
+}
+
+fn starts_with_whole_item(bytes: &[u8]) -> bool {
+    let mut bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+
+    // An empty request is no item, so the reader would go on to what follows it.
+    while starts_request(bytes) {
+        match Response::read(&mut bytes) {
+            Ok(Response::Array(args)) if args.is_empty() => {}
+            result => return result.is_ok(),
+        }
+        bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+    }
+    bytes.contains(&b'\n')
 }
 
 /// Returns whether `line` is the first line of a request, or as much of it as the input has.

@@ -25,15 +25,18 @@
 //! lines of that value are taken for commands.
 //!
 //! `input` has the grammar, the shell's `guard` enforces the second rule, and `log_lines`
-//! recognizes the messages that other programs have left around a backup.
+//! recognizes the messages that other programs have left around a backup. `read_ahead` tells
+//! whether the input pauses.
 
 mod input;
 mod log_lines;
+mod read_ahead;
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, ErrorKind, Seek, SeekFrom};
 
 use self::input::{InputError, InputItem, InputReader};
 use self::log_lines::{is_export_report, is_log_line};
+use self::read_ahead::{READ_BYTES_MAX, StdinBuffer};
 use super::format::escape_for_terminal;
 use super::guard::{ScriptGuard, command_name};
 use super::tokenize::{MULTILINE_ADVICE, find_open_quote};
@@ -47,10 +50,6 @@ use crate::client::backup::restore::{Restore, is_plain_set};
 use crate::client::session::OwnedRequest;
 use crate::error::{Error, Result};
 use crate::platform;
-
-/// The size of the input buffer, and so the most that the first pass sees of a pipe. On Linux, a
-/// pipe holds this much.
-const INPUT_BUFFER_BYTES: usize = 64 * 1024;
 
 /// The most characters of a command's name that a report repeats. A line that is no command can
 /// begin with a word of any length.
@@ -68,7 +67,7 @@ pub(super) enum DamagePolicy {
 /// Executes standard input. Returns whether everything in it succeeded, or an error if the script
 /// had to stop early.
 pub(super) fn run(client: &mut Client, policy: DamagePolicy) -> Result<bool> {
-    let mut input = BufReader::with_capacity(INPUT_BUFFER_BYTES, io::stdin().lock());
+    let mut input = StdinBuffer::new();
     let has_requests = check_stdin(&mut input, policy)?;
     if input.fill_buf()?.is_empty() {
         print_stderr("the input is empty, so nothing was done");
@@ -103,7 +102,7 @@ fn check_stdin(input: &mut impl BufRead, policy: DamagePolicy) -> Result<bool> {
         Some(mut file) => {
             // This handle shares its position with standard input.
             let start = file.stream_position()?;
-            let result = find_first_error(BufReader::with_capacity(INPUT_BUFFER_BYTES, file));
+            let result = find_first_error(BufReader::with_capacity(READ_BYTES_MAX, file));
             file.seek(SeekFrom::Start(start))?;
             result
         }
@@ -223,7 +222,7 @@ impl<'a> Script<'a> {
     /// The second pass.
     fn execute_all(
         &mut self,
-        mut reader: InputReader<BufReader<impl Read>>,
+        mut reader: InputReader<StdinBuffer>,
         policy: DamagePolicy,
     ) -> Result<()> {
         let fault = loop {
@@ -236,14 +235,14 @@ impl<'a> Script<'a> {
 
             self.has_requests |= reader.has_seen_requests();
             self.line_number = reader.line_number();
-            let is_request = matches!(item, InputItem::Request(_));
+            let is_outside_backup = matches!(item, InputItem::Line(_) | InputItem::Request(_));
             self.execute_item(item)?;
             if self.has_quit {
                 return Ok(());
             }
 
             // A program may write one `SET` an hour, so a batch must not wait for more input.
-            if is_request && !reader.has_request_ready() {
+            if is_outside_backup && self.restore.has_batch() && !reader.has_item_ready() {
                 self.restore.flush(self.client)?;
             }
         };
