@@ -8,21 +8,21 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::commands::unexpected_reply_error;
-use super::server_info::{info, info_field, reply_text};
+use super::server_info::{info_field, reply_text};
 use super::{Client, Response};
 use crate::error::Result;
 
 /// The index of the first slot among the fields in a line of `CLUSTER NODES`.
 const FIRST_SLOT_FIELD: usize = 8;
 
-/// Returns whether the server is a node of a Redis or Valkey Cluster.
-pub(crate) fn is_sharded(client: &mut Client) -> Result<bool> {
-    let server = info(client, "server")?;
-    let mode = info_field(&server, "redis_mode").or_else(|| info_field(&server, "server_mode"));
+/// Returns whether the text of `INFO server` is that of a node of a Redis or Valkey Cluster.
+pub(crate) fn is_sharded(server_info: &str) -> bool {
+    let mode =
+        info_field(server_info, "redis_mode").or_else(|| info_field(server_info, "server_mode"));
 
     // With `--redis-cluster`, this store reports the same mode, but each node still has all keys.
-    let is_kvstore = info_field(&server, "kvstore_version").is_some();
-    Ok(mode == Some("cluster") && !is_kvstore)
+    let is_kvstore = info_field(server_info, "kvstore_version").is_some();
+    mode == Some("cluster") && !is_kvstore
 }
 
 /// Asks a node for the addresses of the masters that serve slots. If the node is one of them, it is

@@ -63,13 +63,18 @@ pub(crate) struct RestartDetector {
 impl RestartDetector {
     /// Remembers which process `client` is connected to.
     pub(crate) fn new(client: &mut Client) -> Result<RestartDetector> {
-        let run_id = run_id(client)?;
-        Ok(RestartDetector { run_id, checked_connection: client.connection_count })
+        let server_info = info(client, "server")?;
+        Ok(RestartDetector::from_info(client, &server_info))
+    }
+
+    /// Like [`RestartDetector::new`], if `client` has just fetched `INFO server`.
+    pub(crate) fn from_info(client: &Client, server_info: &str) -> RestartDetector {
+        RestartDetector { run_id: run_id(server_info), checked_connection: client.connection_count }
     }
 
     /// Returns whether `client` may now be connected to another process.
     pub(crate) fn has_restarted(&self, client: &mut Client) -> Result<bool> {
-        let run_id = run_id(client)?;
+        let run_id = run_id(&info(client, "server")?);
 
         // If a server reports no run id, any new connection may lead to another process.
         if run_id.is_none() && client.connection_count != self.checked_connection {
@@ -113,7 +118,8 @@ impl RestartDetector {
 /// Counts the keys that a Redis server deletes to stay below its `maxmemory`. This store refuses
 /// writes instead, so its count is always 0.
 pub(crate) struct EvictionCounter {
-    initial_count: u64,
+    /// `None` if the server has no such count.
+    initial_count: Option<u64>,
 }
 
 impl EvictionCounter {
@@ -124,16 +130,19 @@ impl EvictionCounter {
 
     /// Returns how many keys the server has evicted since the start, in any database.
     pub(crate) fn count(&self, client: &mut Client) -> Result<u64> {
-        let total = evicted_keys(client)?;
+        let Some(initial_count) = self.initial_count else { return Ok(0) };
+        let Some(total) = evicted_keys(client)? else {
+            return Err(Error::Corrupt("unexpected reply to INFO: evicted_keys is missing".into()));
+        };
 
         // The total starts again at 0 after a restart or `CONFIG RESETSTAT`.
-        Ok(total.checked_sub(self.initial_count).unwrap_or(total))
+        Ok(total.checked_sub(initial_count).unwrap_or(total))
     }
 }
 
-fn evicted_keys(client: &mut Client) -> Result<u64> {
+fn evicted_keys(client: &mut Client) -> Result<Option<u64>> {
     let stats = info(client, "stats")?;
-    Ok(info_number(&stats, "evicted_keys")?.unwrap_or(0))
+    info_number(&stats, "evicted_keys")
 }
 
 /// Returns how many more bytes the server can use before it evicts keys, or `None` if it never
@@ -151,10 +160,9 @@ pub(crate) fn room_before_eviction(client: &mut Client) -> Result<Option<u64>> {
     Ok(Some(limit.saturating_sub(used)))
 }
 
-/// Fetches the server's run id, which is different after each restart.
-fn run_id(client: &mut Client) -> Result<Option<String>> {
-    let text = info(client, "server")?;
-    Ok(info_field(&text, "run_id").map(str::to_string))
+/// Returns the run id in the text of `INFO server`. It is different after each restart.
+fn run_id(server_info: &str) -> Option<String> {
+    info_field(server_info, "run_id").map(str::to_string)
 }
 
 /// Converts a reply to `TIME` into milliseconds since the Unix epoch.

@@ -34,11 +34,12 @@ pub(super) struct KeySources {
 
 impl KeySources {
     /// Connects to the servers that have the keys of the server or cluster behind `seed`.
-    pub(super) fn find(seed: Client) -> Result<KeySources> {
+    pub(super) fn find(mut seed: Client) -> Result<KeySources> {
         let mut sources = KeySources { servers: Vec::new(), gaps: Vec::new() };
 
-        let mut seed = KeySource::new(seed)?;
-        if is_sharded(&mut seed.client)? {
+        let server_info = info(&mut seed, "server")?;
+        let mut seed = KeySource::new(seed, &server_info);
+        if is_sharded(&server_info) {
             sources.add_masters(seed)?;
         } else {
             sources.gaps.extend(check_replica_is_synced(&mut seed.client)?);
@@ -100,13 +101,17 @@ impl KeySources {
 }
 
 impl KeySource {
-    fn new(mut client: Client) -> Result<KeySource> {
-        let restart_detector = RestartDetector::new(&mut client)?;
-        Ok(KeySource { client, restart_detector, was_replaced: false, master: None })
+    /// `server_info` is the `INFO server` that `client` has just fetched.
+    fn new(client: Client, server_info: &str) -> KeySource {
+        let restart_detector = RestartDetector::from_info(&client, server_info);
+        KeySource { client, restart_detector, was_replaced: false, master: None }
     }
 
     fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
-        let mut server = KeySource::new(seed.connect_sibling(address)?)?;
+        let mut client = seed.connect_sibling(address)?;
+        let server_info = info(&mut client, "server")?;
+
+        let mut server = KeySource::new(client, &server_info);
         server.master = describe_self(&mut server.client)?;
         Ok(server)
     }

@@ -74,11 +74,14 @@ struct RestoreTarget {
 impl RestoreTarget {
     fn inspect(client: &mut Client) -> Result<RestoreTarget> {
         let server_time_ms = time_ms(&client.request_checked(&[b"TIME"])?)?;
+        let clock_ahead_ms = server_time_ms - now_ms() as i64;
+
+        let server_info = info(client, "server")?;
         Ok(RestoreTarget {
-            clock_ahead_ms: server_time_ms - now_ms() as i64,
-            is_sharded: is_sharded(client)?,
-            outdated_version: find_outdated_version(&info(client, "server")?),
-            restart_detector: RestartDetector::new(client)?,
+            clock_ahead_ms,
+            is_sharded: is_sharded(&server_info),
+            outdated_version: find_outdated_version(&server_info),
+            restart_detector: RestartDetector::from_info(client, &server_info),
             eviction_counter: EvictionCounter::new(client)?,
             router: SlotRouter::default(),
         })
