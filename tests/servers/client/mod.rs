@@ -14,7 +14,7 @@
 //! - The output and the exit codes are those that people and scripts rely on: `shell.rs`.
 //! - Options and environment variables choose the server, the database and more: `options.rs`.
 //! - A piped script reports every failure, and sends no command whose meaning a failure has
-//!   changed: `piped_input.rs`.
+//!   changed. A bulk load takes few round trips: `piped_input.rs`.
 //! - The prompt sends exactly the line that was edited or pasted: `prompt.rs`.
 //! - A client that ends or is stopped leaves the terminal as it found it: `job_control.rs`.
 //! - `run_server.sh` and `run_client.sh` build the binary if necessary, and work from anywhere:
