@@ -1,4 +1,4 @@
-//! Builds the previous release from Git history, for tests of rolling upgrades.
+//! Builds earlier releases from Git history, for tests of rolling upgrades.
 //!
 //! During an upgrade, old and new nodes share a cluster and open each other's data directories.
 //! Testing that needs the real old binary. It is built once, and cached in the target directory.
@@ -9,8 +9,11 @@ use std::sync::OnceLock;
 
 use super::{build_release, command_from, repository, run, skip, target_dir, with_timeout};
 
-/// The release that this version must stay compatible with.
-const COMMIT: &str = "c34e776adc34c03a6c277ff1b41dcda56bf4f60b";
+/// The release before this version.
+const PREVIOUS_COMMIT: &str = "4e933573193ba0babb795a1f63f66eccfa05d69d";
+
+/// The oldest release whose nodes can be replaced with this version one at a time.
+const OLDEST_COMMIT: &str = "c34e776adc34c03a6c277ff1b41dcda56bf4f60b";
 
 /// Turns off optimization. The server is slower, but builds in about a fifth of the time.
 const FAST_BUILD_ENV: [(&str, &str); 3] = [
@@ -24,7 +27,18 @@ const FAST_BUILD_ENV: [(&str, &str); 3] = [
 pub fn previous_release() -> Option<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
-    match BINARY.get_or_init(build_previous_release) {
+    binary_or_skip(BINARY.get_or_init(|| build_commit(PREVIOUS_COMMIT)))
+}
+
+/// Like [`previous_release`], for the oldest release from which a rolling upgrade must work.
+pub fn oldest_release() -> Option<&'static Path> {
+    static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+
+    binary_or_skip(BINARY.get_or_init(|| build_commit(OLDEST_COMMIT)))
+}
+
+fn binary_or_skip(build: &Result<PathBuf, String>) -> Option<&Path> {
+    match build {
         Ok(binary) => Some(binary),
         Err(reason) => {
             skip(reason);
@@ -33,28 +47,28 @@ pub fn previous_release() -> Option<&'static Path> {
     }
 }
 
-fn build_previous_release() -> Result<PathBuf, String> {
-    let build_dir = target_dir().join("released").join(COMMIT);
+fn build_commit(commit: &str) -> Result<PathBuf, String> {
+    let build_dir = target_dir().join("released").join(commit);
     let sources = build_dir.join("sources");
     if !sources.exists() {
-        extract_sources(&build_dir, &sources)?;
+        extract_sources(commit, &build_dir, &sources)?;
     }
     Ok(build_release(&sources, &build_dir, &FAST_BUILD_ENV))
 }
 
-/// Extracts the sources of [`COMMIT`] into `sources`, which is a subdirectory of `build_dir`.
-fn extract_sources(build_dir: &Path, sources: &Path) -> Result<(), String> {
-    let archive_args = ["archive", COMMIT, "Cargo.toml", "Cargo.lock", "src"];
+/// Extracts the sources of `commit` into `sources`, which is a subdirectory of `build_dir`.
+fn extract_sources(commit: &str, build_dir: &Path, sources: &Path) -> Result<(), String> {
+    let archive_args = ["archive", commit, "Cargo.toml", "Cargo.lock", "src"];
     let mut archive = run_git(&archive_args);
     if !archive.status.success() {
         // A shallow clone does not contain the commit.
-        run_git(&["fetch", "--quiet", "--depth=1", "origin", COMMIT]);
+        run_git(&["fetch", "--quiet", "--depth=1", "origin", commit]);
         archive = run_git(&archive_args);
     }
     if !archive.status.success() {
         let reason = String::from_utf8_lossy(&archive.stderr);
         return Err(format!(
-            "the released version is missing in this clone; run `git fetch origin {COMMIT}` ({})",
+            "the released version is missing in this clone; run `git fetch origin {commit}` ({})",
             reason.trim()
         ));
     }

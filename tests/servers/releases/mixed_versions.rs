@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvstore::client::Client;
 
-use crate::common::released::previous_release;
+use crate::common::released::{oldest_release, previous_release};
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, assert_ok, assert_within, binary, client, poll, put_all,
     query, replication_number, start_linked, under_load, wait_for_field, wait_for_reply,
@@ -79,13 +79,29 @@ fn a_rolling_upgrade_and_rollback_work_under_load() {
 fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
     let Some(old) = previous_release() else { return };
     let new = binary();
-    let nodes = [old; 3]
-        .map(|program| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(program)));
-    let mut cluster = RaftCluster::from_nodes(nodes);
+    let mut cluster = start_raft_nodes([old; 3]);
 
     let steps = [(0, new), (1, new), (1, old), (2, new), (0, old), (1, new), (0, new)];
     check_replacements_under_load(&mut cluster.nodes, &steps);
 
+    cluster.wait_for_voters(3);
+    cluster.wait_until_converged();
+}
+
+/// An operator may skip releases.
+#[test]
+#[ignore = "builds the oldest supported release"]
+fn a_rolling_upgrade_from_the_oldest_release_works_in_both_modes() {
+    let Some(old) = oldest_release() else { return };
+    let steps = [0, 1, 2].map(|index| (index, binary()));
+
+    let mut nodes = start_disk_nodes([old; 3]);
+    check_replacements_under_load(&mut nodes, &steps);
+    wait_until_tombstones_are_dropped(&nodes);
+    drop(nodes);
+
+    let mut cluster = start_raft_nodes([old; 3]);
+    check_replacements_under_load(&mut cluster.nodes, &steps);
     cluster.wait_for_voters(3);
     cluster.wait_until_converged();
 }
@@ -202,6 +218,13 @@ fn start_disk_nodes(programs: [&Path; 3]) -> [Node; 3] {
     });
     wait_until_linked(&nodes);
     nodes
+}
+
+/// Starts a Raft cluster with one node for each program.
+fn start_raft_nodes(programs: [&Path; 3]) -> RaftCluster {
+    let nodes = programs
+        .map(|program| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(program)));
+    RaftCluster::from_nodes(nodes)
 }
 
 /// Stops a node, starts `program` on its data directory, and waits until all links are live.
