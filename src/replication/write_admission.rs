@@ -29,10 +29,12 @@
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::ReplicationManager;
 use super::links::Links;
-use crate::error::{Code, Error};
+use super::waiting::POLL_INTERVAL;
+use crate::error::{Code, Error, Result};
 use crate::locks::lock;
 use crate::peers::member_list::MemberList;
 use crate::peers::membership::REMOVED;
@@ -187,6 +189,85 @@ impl WriteGate {
     /// gate for the rest of this incarnation.
     pub(super) fn mark_stale_copy(&self) {
         self.is_stale_copy.store(true, Ordering::SeqCst);
+    }
+}
+
+impl ReplicationManager {
+    /// Fails if this node is fenced, because the write would never be replicated. Call this before
+    /// [`Self::write`].
+    #[inline]
+    pub fn admit_write(&self) -> Result<()> {
+        self.admit(WriteKind::Blind)
+    }
+
+    /// Like [`Self::admit_write`], for a write that depends on the old value. On an in-memory node
+    /// that has just started, this first waits until [`Self::has_members`] can be trusted. The
+    /// caller must still refuse the write if there are members.
+    #[inline]
+    pub fn admit_read_modify_write(&self) -> Result<()> {
+        self.admit(WriteKind::ReadModifyWrite)
+    }
+
+    #[inline]
+    fn admit(&self, kind: WriteKind) -> Result<()> {
+        if self.write_gate.is_open_for(kind) {
+            return Ok(());
+        }
+        self.admit_slow(kind)
+    }
+
+    /// Admits or refuses a write while the gate is closed. After a restart, first waits briefly for
+    /// former members to dial this node, and for peers to see that the old process has exited.
+    #[cold]
+    fn admit_slow(&self, kind: WriteKind) -> Result<()> {
+        // Poll, because the end of the discovery window is not an event that wakes this thread.
+        let started_at = Instant::now();
+        let timeout = 2 * self.limits.seeds_timeout;
+        while self.is_admission_pending(kind) && started_at.elapsed() < timeout {
+            self.wait_until(POLL_INTERVAL, || !self.is_admission_pending(kind));
+        }
+
+        match self.fence_reason() {
+            Some(reason) => {
+                Err(Error::refused_as(Code::ClusterDown, format!("{reason} (not stored)")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether admitting a write depends on news that should arrive from a peer soon.
+    fn is_admission_pending(&self, kind: WriteKind) -> bool {
+        let awaits_members = kind == WriteKind::ReadModifyWrite && self.is_membership_unknown();
+        awaits_members || is_suspected_duplicate(&self.links())
+    }
+
+    /// Returns whether this node has no members, but may only have forgotten them in a restart.
+    pub(super) fn is_membership_unknown(&self) -> bool {
+        let members = lock(&self.members);
+        !self.has_members()
+            && self.write_gate.may_have_unknown_members(&members, self.host.uptime_ms())
+    }
+
+    /// Returns the message for `/readyz` if this node refuses writes.
+    pub fn write_refusal_reason(&self) -> Option<String> {
+        self.fence_reason().map(|reason| reason.to_string())
+    }
+
+    /// Returns whether this node has been removed from its cluster with `PEER FORGET`.
+    pub fn is_removed(&self) -> bool {
+        // A removed node is fenced, so the usual case needs no lock.
+        self.write_gate.is_fenced() && lock(&self.members).is_removed()
+    }
+
+    pub(super) fn fence_reason(&self) -> Option<FenceReason> {
+        self.write_gate.fence_reason(&self.members, &self.links())
+    }
+
+    /// Refreshes the write gate. Runs when a link or the member list changes, and once a second.
+    pub(super) fn update_admission(&self) {
+        self.write_gate.set_membership_unknown(self.is_membership_unknown());
+        self.write_gate.update_fence(|| self.fence_reason());
+        self.signal_progress();
     }
 }
 
