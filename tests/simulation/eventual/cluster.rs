@@ -57,14 +57,19 @@ pub struct Cluster {
 
 // Setting up a run.
 impl Cluster {
-    /// Runs `schedule`, which starts with no nodes and a faulty network. Panics if a check fails.
-    pub fn simulate(schedule: fn(&mut Cluster), seed: Seed, bug: Bug) -> Coverage {
+    /// Creates a cluster with no nodes and a faulty network.
+    pub fn new(seed: Seed, bug: Bug) -> Self {
         let net = Network::new(seed);
         let mut cluster = Cluster { seed, bug, net, keys: KEYS.into(), ..Cluster::default() };
 
         // Use up the first id, so that no node has `outbound::CONSTANT_RUN_ID`.
         cluster.net.next_id();
+        cluster
+    }
 
+    /// Runs `schedule` on a new cluster. Panics if a check fails.
+    pub fn simulate(schedule: fn(&mut Cluster), seed: Seed, bug: Bug) -> Coverage {
+        let mut cluster = Cluster::new(seed, bug);
         schedule(&mut cluster);
         cluster.net.coverage
     }

@@ -38,7 +38,10 @@
 //! The [`schedules`] combine client requests with [`faults`]. Meanwhile, [`history`] records what
 //! the clients were promised, and [`checks`] and [`tombstones`] compare the nodes with that.
 //!
-//! **Read first:** [`schedules::random`], then [`cluster::Cluster::tick`].
+//! The files in `scripts/` drive the same nodes by hand, and show every message that matters
+//! ([`script_runner`]).
+//!
+//! **Read first:** `scripts/README.md`, [`schedules::random`], then [`cluster::Cluster::tick`].
 
 mod checks;
 mod clients;
@@ -50,6 +53,7 @@ mod machine;
 mod node;
 mod outbound;
 mod schedules;
+mod script_runner;
 mod tombstones;
 mod transport;
 
