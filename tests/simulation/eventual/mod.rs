@@ -159,8 +159,9 @@ schedules! {
 }
 
 // Each entry is a test: the planted bug, a schedule that must catch it, and the seeds to try.
-// Search for `Bug::` and the name to see where it is planted. The bugs that belong inside the
-// server's code are in `tests/mutants/`.
+// Search for `Bug::` and the name to see where it is planted. These bugs are in the simulation's
+// own code, so they only show that its checks can fail. Whether the server keeps a rule is shown by
+// the bugs in `tests/mutants/`.
 bugs! {
     /// A node ignores a received record if it has any version of that key.
     MergeKeepsOlderVersion: random::writes_and_faults, 0..100, two_clusters::machines_move, 0..20;
@@ -168,8 +169,6 @@ bugs! {
     AntiEntropySkipsOneShard: random::writes_and_faults, 0..500;
     /// A node queues received records for its own links, so they circle forever.
     ReceivedRecordsAreForwarded: random::writes_and_faults, 0..100;
-    /// A node keeps serving a connection that a newer one from the same peer has replaced.
-    OldConnectionsAreNotFenced: random::writes_and_faults, 346..2_346;
     /// A node stores a received record with the right version and a wrong value.
     MergeCorruptsValues: random::writes_and_faults, 0..10;
     /// A node acknowledges a batch that it has refused.
@@ -182,8 +181,6 @@ bugs! {
         deletes::a_tombstone_is_kept_for_a_member_that_cannot_be_dialed, 0..1;
     /// Unlike TCP, a connection delivers a request after a later one.
     ConnectionReordersRequests: deletes::a_delete_survives_a_late_duplicate, 0..10;
-    /// A node sends digests and stability reports about data that a power loss can still undo.
-    ReplyIsSentBeforeFsync: deletes::a_delete_survives_a_power_loss, 0..10;
 
     /// Every handshake has the same run id, so two processes with one node id look like one.
     AllRunIdsAreEqual: membership::a_second_node_with_the_same_id_is_refused, 0..10;

@@ -1,0 +1,135 @@
+//! A whole [`Node`] on a simulated disk, for the rules that connect replication with the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{OWN, TestNode, durable_hello_from};
+use crate::command::operation::OpResult;
+use crate::command::{DataCommand, ParsedCommand};
+use crate::config::{FsyncPolicy, Settings};
+use crate::durability::Durability;
+use crate::durability::tests::disk_model::ModelDisk;
+use crate::durability::tests::{configuration, recover_store};
+use crate::error::Result;
+use crate::node::peer_requests::PeerSession;
+use crate::node::{ConnectionState, Node};
+use crate::peers::requests::PeerRequest;
+use crate::protocol::resp::Parser;
+use crate::protocol::resp::client::encode_request;
+use crate::random::Random;
+use crate::replication::host::SystemHost;
+use crate::replication::replicator::EventualReplicator;
+use crate::replication::saved_members::membership_storage;
+use crate::store::KeyValueStore;
+use crate::thread_group::ThreadGroup;
+use crate::types::NodeId;
+
+/// How many of the possible outcomes of a power loss a test looks at.
+const POWER_LOSS_COUNT: u64 = 10;
+
+/// The node that the tests play.
+pub const PEER: NodeId = 3;
+
+pub struct DurableNode {
+    pub node: Node,
+    /// The node's manager and clock.
+    pub replication: TestNode,
+    pub disk: ModelDisk,
+}
+
+impl DurableNode {
+    pub fn new(policy: FsyncPolicy) -> Self {
+        DurableNode::start(ModelDisk::default(), policy)
+    }
+
+    /// Starts a node with the data on `disk`. It runs no threads.
+    pub fn start(disk: ModelDisk, policy: FsyncPolicy) -> Self {
+        let mut configuration = configuration(policy);
+        configuration.limits.seeds_timeout = Duration::ZERO;
+        let store = Arc::new(KeyValueStore::new());
+        let durability = Arc::new(Durability::on_model_disk(&disk, &configuration, &store));
+
+        let threads = ThreadGroup::default();
+        let log = Some(Arc::clone(&durability.log));
+        let system = SystemHost::new(&configuration, threads.clone(), log);
+        let storage = Some(membership_storage(&durability));
+        let replication = TestNode::assemble(configuration.clone(), &store, storage, Some(system));
+
+        let manager = Arc::clone(&replication.manager);
+        let replicator = Box::new(EventualReplicator::new(manager, threads));
+        let settings = Settings::default();
+        let node =
+            Node::from_parts(configuration, settings, OWN, store, Some(durability), replicator);
+        node.serving.open();
+        DurableNode { node, replication, disk }
+    }
+
+    /// Accepts a new connection from [`PEER`], and its handshake.
+    pub fn connect_peer(&self) -> PeerSession {
+        let mut session = PeerSession::default();
+        session.inbound = Some(self.replication.accept_connection(&durable_hello_from(PEER)));
+        session
+    }
+
+    /// Does what a connection does with a peer's request before it sends the reply.
+    pub fn serve_peer(&self, session: &mut PeerSession, request: PeerRequest) -> Result<OpResult> {
+        let bytes = request.encode();
+        let parser = self.parse(&bytes);
+
+        let state = &mut ConnectionState::default();
+        let reply = self.node.handle_peer_request(parser.args(&bytes), session, None, state);
+        self.node.commit(state)?;
+        reply
+    }
+
+    /// Does what a connection does with a client's command before it sends the reply.
+    pub fn serve_client(&self, command: &str) -> Result<()> {
+        let state = &mut ConnectionState::default();
+        self.execute(command, state)?;
+        self.node.commit(state)
+    }
+
+    /// Executes a command whose client then never gets as far as its commit.
+    pub fn execute_without_commit(&self, command: &str) {
+        self.execute(command, &mut ConnectionState::default()).expect("the command succeeds");
+    }
+
+    fn execute(&self, command: &str, state: &mut ConnectionState) -> Result<()> {
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let bytes = encode_request(&args);
+        let parser = self.parse(&bytes);
+        let ParsedCommand::Data(command) = ParsedCommand::parse(parser.args(&bytes))? else {
+            panic!("{command} is not a data command");
+        };
+
+        if let DataCommand::Get { key } = command {
+            return self.node.get(key, state, |_| ());
+        }
+        let (mutations, _combiner) = command.into_mutations();
+        let wants_results = true;
+        self.node.execute_many(&mutations, wants_results, state).map(drop)
+    }
+
+    fn parse(&self, request: &[u8]) -> Parser {
+        let mut parser = Parser::default();
+        parser.parse(request, &self.node.configuration.limits).expect("a valid request");
+        parser
+    }
+
+    pub fn has_value(&self, key: &str) -> bool {
+        has_value(&self.node.store, key)
+    }
+
+    /// Returns whether `key` would have a value after a power loss now, whatever that destroys.
+    pub fn is_on_disk(&self, key: &str) -> bool {
+        (0..POWER_LOSS_COUNT).all(|seed| {
+            let disk = self.disk.after_power_loss(&mut Random(seed));
+            has_value(&recover_store(&disk), key)
+        })
+    }
+}
+
+fn has_value(store: &KeyValueStore, key: &str) -> bool {
+    let (has_value, _position) = store.get(key.as_bytes(), |current| current.is_some());
+    has_value
+}
