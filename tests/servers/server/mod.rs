@@ -12,6 +12,7 @@
 //!
 //! - Oversized or malformed requests are refused, and harm no other client: `limits.rs`.
 //! - Slow clients, and too many clients, cannot exhaust the server: `connections.rs`.
+//! - Every command and every peer request needs the password: `protected.rs`.
 //! - A client without the password gets little time, memory and few guesses: `unauthenticated.rs`.
 //!
 //! Starting and stopping:
@@ -42,6 +43,7 @@ mod line_protocol;
 mod local_cluster;
 mod messages;
 mod parsers;
+mod protected;
 mod reply_guarantees;
 mod signals;
 mod starting;

@@ -3,11 +3,12 @@
 //! describes the attacks.
 
 use super::requests::{CREDENTIALS, PUT_HEAD};
-use crate::common::{Server, assert_has, assert_like, http};
+use crate::common::{Server, assert_has, assert_like, byte_string_literals, http};
 
 /// The probes reveal no data, so they need neither a password nor a known host name.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/readyz?verbose"];
 
+/// The routes are taken from the source, so that a new one is tested without being listed here.
 #[test]
 fn with_a_password_only_the_probes_are_open() {
     let server = Server::with_password("secret", &[]);
@@ -18,12 +19,21 @@ fn with_a_password_only_the_probes_are_open() {
         assert_eq!(response.header("WWW-Authenticate"), None, "{target}");
     }
 
-    for target in
-        ["/", "/keys", "/keys/k", "/status.json", "/metrics", "/nothing", "/livez/../keys/k"]
-    {
-        let response = http::get(&server, target);
-        assert_eq!(response.status, 401, "{target}");
-        assert!(response.header("WWW-Authenticate").is_some(), "{target}");
+    let mut routes = byte_string_literals(&["src/web"]);
+    routes.retain(|route| route.starts_with('/') && !PROBES.contains(&route.as_str()));
+    assert!(routes.contains("/records/"), "the routes have moved: {routes:?}");
+
+    let mut targets = vec!["/nothing".to_string(), "/livez/../keys/k".to_string()];
+    for route in routes {
+        // A route may be a prefix, and no target becomes a probe by ending like one.
+        targets.extend(["", "k", "1/cut", "1/readyz"].map(|suffix| format!("{route}{suffix}")));
+    }
+    for target in targets {
+        for method in ["GET", "HEAD", "PUT", "DELETE", "POST", "OPTIONS"] {
+            let response = http::request_once(&server, method, &target, &[], b"");
+            assert_eq!(response.status, 401, "{method} {target}");
+            assert!(response.header("WWW-Authenticate").is_some(), "{method} {target}");
+        }
     }
 }
 
