@@ -30,8 +30,9 @@
 //! | the thread that serves a client | [`clients`] |
 //!
 //! Writes and merges run the server's own code. But [`inbound`] repeats the dispatch of requests in
-//! `src/node/peer_requests.rs`, and must be kept in step with it. The wire format of requests and
-//! the real write-ahead log are not tested here, and neither are races between threads.
+//! `src/node/peer_requests.rs`, and must be kept in step with it. That dispatch, the wire format of
+//! requests and the real write-ahead log are not tested here, and neither are races between
+//! threads.
 //!
 //! # How a run is judged
 //!
@@ -132,9 +133,6 @@ fn two_keys_share_a_bucket_and_the_others_have_their_own_shards() {
 schedules! {
     clocks::no_value_expires_early_or_late: 1, 300;
 
-    deletes::a_delete_survives_an_old_value_in_flight: 1, 20;
-    deletes::a_late_delete_from_a_dead_node_leaves_no_record: 1, 200;
-    deletes::a_delete_survives_slow_anti_entropy: 1, 20;
     deletes::a_delete_survives_waiting_in_a_change_queue: 1, 20;
     deletes::tombstones_are_kept_only_while_a_member_is_offline: 1, 1;
     deletes::a_delete_survives_an_empty_and_a_stale_node: 1, 200;

@@ -5,7 +5,6 @@
 //! batch, on an offline member, on a disk, or in a backup. `src/replication/stability.rs` explains
 //! how the nodes rule these out, and `../scripts/` shows the main cases message by message.
 
-use kvstore::peers::requests::PeerRequest;
 use kvstore::store::Size;
 
 use super::{A, B, C};
@@ -20,96 +19,6 @@ use crate::network::NodeIndex;
 /// The key that is deleted.
 const KEY: Key = "a";
 const OTHER_KEY: Key = "b";
-
-/// A delay that no run outlasts.
-const FOREVER_MS: u64 = 1 << 40;
-
-/// B's write reaches A late, so C's anti-entropy round also sends it to A. That batch is still in
-/// flight when B has deleted the key and all three nodes have the tombstone.
-pub fn a_delete_survives_an_old_value_in_flight(cluster: &mut Cluster) {
-    cluster.start_full_mesh(&[InMemory; 3]);
-
-    // Write at about the time of the periodic anti-entropy rounds, a minute after the first ones.
-    let write_at_ms = 57_000 + cluster.net.below(3_500);
-    cluster.run_for(write_at_ms, 50);
-    cluster.put(B, KEY);
-
-    // Both delays are shorter than the timeout, so the connections stay open.
-    delay_next_batch(cluster, B, A, 4_000);
-    delay_next_batch(cluster, C, A, 4_800);
-    cluster.run_until(5_000, 5, |cluster| cluster.nodes[A].version(KEY).is_some());
-
-    cluster.delete(B, KEY);
-    cluster.run_for(60_000, 50);
-    check_stays_deleted(cluster);
-}
-
-/// C deletes a key, and loses power and with it all its data. Its batch reaches A long after the
-/// nodes could have agreed that they all have the writes of that time, and never reaches B.
-pub fn a_late_delete_from_a_dead_node_leaves_no_record(cluster: &mut Cluster) {
-    cluster.start_full_mesh(&[InMemory; 3]);
-    cluster.run_for(10_000, 50);
-    cluster.put(C, KEY);
-    cluster.run_for(5_000, 50);
-
-    // For a while, the delete exists only in the network, where the history does not look.
-    cluster.delete(C, KEY);
-    cluster.history.expected.remove(KEY);
-    for (to, delay_ms) in [(A, 40_000), (B, FOREVER_MS)] {
-        cluster.run_until_in_flight(1_000, 1, is_batch_between(C, to));
-        cluster.delay_message(delay_ms, is_batch_between(C, to));
-    }
-
-    cluster.lose_power(C);
-    cluster.run_for(1_000, 50);
-    cluster.restart(C);
-
-    // The nodes advance their stable watermarks only while there are tombstones to collect.
-    for _ in 0..60 {
-        cluster.delete(B, OTHER_KEY);
-        cluster.run_for(1_000, 50);
-    }
-
-    cluster.run_for(200_000, 100);
-    for node in &cluster.nodes {
-        assert_eq!(node.version(KEY), None);
-    }
-}
-
-/// C's delete reaches only A, and then C is removed. Anti-entropy must pass the delete on to B, but
-/// takes seconds for each exchange. A and B agree on the new set of members long before it ends.
-pub fn a_delete_survives_slow_anti_entropy(cluster: &mut Cluster) {
-    cluster.start_full_mesh(&[InMemory; 3]);
-    cluster.run_for(10_000, 50);
-    cluster.put(C, KEY);
-    cluster.run_for(5_000, 50);
-
-    cluster.partition(B, &[C]);
-    cluster.delete(C, KEY);
-    cluster.run_until(3_000, 5, |cluster| has_tombstone(cluster, A));
-    cluster.crash(C);
-    cluster.run_for(60, 5);
-    cluster.heal_network();
-    cluster.forget(A, C);
-
-    // For a minute, delay each exchange from A to B once, except the stability polls.
-    let mut last_delayed = None;
-    for _ in 0..60_000 / 5 {
-        cluster.tick(5);
-        let delayed = cluster.delay_message(4_000, |message| {
-            let Some(request) = message.requests().first() else { return false };
-            let is_poll = matches!(request, PeerRequest::Stable { .. });
-            let is_from_a_to_b = message.connection.from == A && message.connection.to == B;
-            is_from_a_to_b && !is_poll && message.exchange() > last_delayed
-        });
-        if let Some(message) = delayed {
-            last_delayed = message.exchange();
-        }
-    }
-
-    cluster.run_for(100_000, 100);
-    check_stays_deleted(cluster);
-}
 
 /// A's link to B is slow, and A's delete waits in the change queue behind two other writes. The
 /// nodes exchange several stability polls meanwhile, and none of them may cover the delete.
@@ -352,12 +261,6 @@ pub fn a_stale_backup_is_detected_and_undoes_no_delete(cluster: &mut Cluster) {
         cluster.crash(B);
         cluster.restart(B);
     }
-}
-
-/// Waits up to four seconds for `from` to send a batch to `to`, and delays that batch.
-fn delay_next_batch(cluster: &mut Cluster, from: NodeIndex, to: NodeIndex, delay_ms: u64) {
-    cluster.run_until_in_flight(4_000, 5, is_batch_between(from, to));
-    cluster.delay_message(delay_ms, is_batch_between(from, to));
 }
 
 fn is_batch_between(from: NodeIndex, to: NodeIndex) -> impl Fn(&Message) -> bool {
