@@ -17,8 +17,9 @@
 //!
 //! # Limitations
 //!
-//! In eventual mode, a node with peers refuses the command, like any other that depends on an old
-//! value. A source that never stops changing makes it fail after [`RETRY_TIMEOUT`].
+//! In eventual mode, a node with peers refuses the command, because it could not see a write to the
+//! source that another node has accepted. A source that never stops changing makes the command fail
+//! after [`RETRY_TIMEOUT`].
 
 use std::time::{Duration, Instant};
 

@@ -125,6 +125,11 @@ impl Link {
     /// Returns the target that this link of the manual needs in rustdoc. A link to a page leads to
     /// its module, and a link to a Rust file leads to rustdoc's view of the source.
     fn rustdoc_target(&self) -> String {
+        // Rustdoc does not copy a script, so the link leaves `target/doc/kvstore/book/PAGE/`.
+        if self.file.ends_with(".txt") {
+            return format!("../../../{}", self.file);
+        }
+
         let Some(page) = self.file.strip_suffix(".md") else {
             let file = self.file.trim_start_matches("../");
             let is_in_binary = file == "main.rs" || file.starts_with("cli/");
