@@ -14,7 +14,7 @@
 //! ```
 //!
 //! In addition to the paper's Figure 4, a leader steps down when no majority replies to it, when
-//! its disk fails, and when its own removal is committed.
+//! its disk fails, when its own removal is committed, and when it resigns.
 
 use super::election::Campaign;
 use super::leader::{LeaderState, PeerProgress};

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::consensus::PendingBatch;
-use crate::consensus::state_machine::proposal::AtomicRequest;
+use crate::consensus::state_machine::proposal::{AtomicRequest, Proposal};
 
 /// The thread of a client's connection.
 pub(super) struct TestClient<T> {
@@ -58,6 +58,13 @@ pub(super) fn finish(node: &TestNode, mut batch: PendingBatch) -> TestClient<()>
 pub(super) fn set_request(key: &[u8]) -> AtomicRequest<'_> {
     let mutations = vec![Mutation::Key(Operation::put(key, b"1"))];
     AtomicRequest { mutations, wants_answers: true, ..AtomicRequest::default() }
+}
+
+/// Returns the message in which a follower forwards a write of its client.
+pub(super) fn forwarded_write() -> PeerRequest {
+    let mut proposal = Proposal::default();
+    proposal.push(&set_request(b"k"));
+    PeerRequest::Forward { wants_read: false, proposals: proposal.bytes().to_vec() }
 }
 
 /// Sets `key` to `1` on a leader, in an entry of its own. The entry is on the leader's disk, and is

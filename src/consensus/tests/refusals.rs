@@ -1,18 +1,11 @@
 //! The requests of peers that must leave the node's log and store unchanged.
 
-use super::clients::{prepare_linearizable_read, set_request};
+use super::clients::{forwarded_write, prepare_linearizable_read};
 use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
 use super::*;
 use crate::consensus::PendingBatch;
-use crate::consensus::state_machine::proposal::Proposal;
 
 const FIRST_ID: EntryId = EntryId { index: 1, term: FOLLOWER_TERM };
-
-fn forwarded_write() -> PeerRequest {
-    let mut proposal = Proposal::default();
-    proposal.push(&set_request(b"k"));
-    PeerRequest::Forward { wants_read: false, proposals: proposal.bytes().to_vec() }
-}
 
 fn last_index(node: &TestNode) -> Index {
     node.consensus.with_proposer(|proposer| proposer.last_index_with_open())

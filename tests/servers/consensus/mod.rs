@@ -2,6 +2,7 @@
 //!
 //! - Every node accepts every command, and a read sees all acknowledged writes: `requests.rs`.
 //! - A majority replaces a lost leader, and a minority refuses requests: `failover.rs`.
+//! - A leader that is stopped leaves no client of another node in doubt: `handover.rs`.
 //! - Acknowledged writes survive even if all nodes crash at once: `persistence.rs`.
 //! - A node that is too far behind for the log still catches up: `state_transfer.rs`.
 //! - New nodes join the right cluster, and two clusters never merge: `joining.rs`.
@@ -13,6 +14,7 @@
 //! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
 mod failover;
+mod handover;
 mod joining;
 mod links;
 mod persistence;

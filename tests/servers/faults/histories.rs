@@ -90,7 +90,7 @@ fn without_a_fault_every_raft_node_acknowledges_every_write() {
 }
 
 /// A rolling upgrade has to stop the leader at some point. The followers elect a new one as soon as
-/// its connections close. Otherwise every client would wait for a whole election timeout.
+/// it has resigned. Otherwise every client would wait for a whole election timeout.
 #[test]
 fn a_graceful_stop_of_the_leader_loses_nothing_and_stalls_no_client() {
     const STOPS: usize = 3;

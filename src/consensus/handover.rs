@@ -1,0 +1,139 @@
+//! The graceful stop of a leader.
+//!
+//! Follower B forwards an `INCR` to leader A, and A exits before it replies. B cannot know whether
+//! A had appended the write, so B's client is told `outcome unknown`. After a crash, that cannot be
+//! helped. In a rolling restart it can, if A stays until no follower needs it:
+//!
+//! 1. A accepts no more writes. It tells a follower that a forwarded write was not appended, so the
+//!    follower keeps retrying it.
+//! 2. A waits until the writes that it has are committed, and their followers know.
+//! 3. A [resigns](crate::raft::resignation), and the others elect a successor.
+//! 4. A waits until the successor has reached the followers, which from then on forward to the
+//!    successor. Then A answers for a moment longer, for the requests that were already under way.
+//!
+//! If the remaining voters are no majority, as when all nodes are stopped at once, there can be no
+//! successor, and A stops after step 2.
+//!
+//! All steps share one timeout. No acknowledged write is at risk if it expires, because each is
+//! already on a majority of the disks. A write that is still under way then ends as after a crash.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+
+use super::Consensus;
+use super::forward::RETRY_DELAY;
+use super::forward_queue::{LeaderOutcome, LeaderRequest};
+use crate::types::{Index, NodeId};
+
+/// How long a resigned leader waits for one answer of its successor, before it checks again that a
+/// majority of the voters is still there.
+const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a resigned leader keeps answering after the followers have turned to its successor.
+const LINGER_TIME: Duration = Duration::from_millis(200);
+
+/// What a stopping node does next.
+enum HandoverStep {
+    /// It is the leader, and has writes to finish.
+    FinishWrites,
+    /// It has just resigned.
+    AwaitSuccessor(Resignation),
+    /// It is not the leader, or cannot be replaced.
+    Stop,
+}
+
+/// What a leader knew when it resigned.
+struct Resignation {
+    /// The peers that were responding, and so may be forwarding writes to it.
+    followers: Vec<NodeId>,
+    /// The end of its log. Any entry after this one is from a successor.
+    last_index: Index,
+}
+
+impl Consensus {
+    /// Takes steps 2 to 4 on a leader, and returns at once on any other node. The caller has
+    /// already taken step 1.
+    ///
+    /// Returns the addresses of all peers if step 2 timed out, and an empty list otherwise.
+    pub fn drain(&self, timeout: Duration) -> Vec<String> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            match self.resign_if_finished() {
+                HandoverStep::Stop => return Vec::new(),
+                HandoverStep::AwaitSuccessor(resignation) => {
+                    self.wait_for_successor(&resignation, deadline);
+                    return Vec::new();
+                }
+                HandoverStep::FinishWrites if Instant::now() >= deadline => {
+                    return self.peers().into_iter().map(|peer| peer.address).collect();
+                }
+                HandoverStep::FinishWrites => thread::sleep(RETRY_DELAY),
+            }
+        }
+    }
+
+    /// Checks for unfinished writes and resigns under one lock, so that no write can come between.
+    fn resign_if_finished(&self) -> HandoverStep {
+        let responsive_peers = self.inspect_replica(|replica| replica.responsive_peers());
+        let followers = self.keep_connected(&responsive_peers);
+
+        self.with_proposer(|proposer| {
+            proposer.seal_open_entry();
+            let replica = &mut proposer.raft;
+
+            if !replica.is_leader() {
+                return HandoverStep::Stop;
+            }
+            if !replica.has_finished_writes() {
+                return HandoverStep::FinishWrites;
+            }
+            if !replica.members().has_majority(|id| followers.contains(&id)) {
+                return HandoverStep::Stop;
+            }
+
+            replica.resign();
+            let last_index = replica.log.last().index;
+            HandoverStep::AwaitSuccessor(Resignation { followers, last_index })
+        })
+    }
+
+    fn wait_for_successor(&self, resignation: &Resignation, deadline: Instant) {
+        info!("resigned as the leader; waiting for the other nodes to elect a successor");
+
+        while !self.must_give_up(deadline) {
+            let followers = self.keep_connected(&resignation.followers);
+            if !self.members().has_majority(|id| followers.contains(&id)) {
+                return;
+            }
+
+            // One of the followers is the successor itself, and this node takes its place in the
+            // count.
+            let check_deadline = deadline.min(Instant::now() + SUCCESSOR_CHECK_INTERVAL);
+            if self.count_peers_beyond(resignation.last_index, check_deadline) >= followers.len() {
+                thread::sleep(LINGER_TIME);
+                return;
+            }
+            thread::sleep(RETRY_DELAY);
+        }
+        warn!("stopping, although no new leader has reached all followers yet");
+    }
+
+    /// Asks the leader how many of its peers have an entry after `index`. Returns 0 if no leader
+    /// has answered by `deadline`.
+    fn count_peers_beyond(&self, index: Index, deadline: Instant) -> usize {
+        // The leader reports its peers' match indexes with every read index.
+        match self.send_to_leader(&LeaderRequest::ReadIndex, deadline) {
+            LeaderOutcome::Read { matched, .. } => {
+                matched.iter().filter(|match_index| **match_index > index).count()
+            }
+            _ => 0,
+        }
+    }
+
+    /// Returns those of `peers` to which this node has a working link.
+    fn keep_connected(&self, peers: &[NodeId]) -> Vec<NodeId> {
+        peers.iter().copied().filter(|&id| self.is_connected(id)).collect()
+    }
+}
