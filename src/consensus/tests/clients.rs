@@ -82,6 +82,15 @@ pub(super) fn prepare_linearizable_read(
     consensus.prepare_read(allow_stale, batch)
 }
 
+/// Starts a read on a follower. The client finishes once it may look at the store.
+pub(super) fn start_follower_read(follower: &TestNode) -> TestClient<PendingBatch> {
+    TestClient::spawn(follower, |consensus| {
+        let mut batch = PendingBatch::default();
+        prepare_linearizable_read(consensus, &mut batch)?;
+        Ok(batch)
+    })
+}
+
 #[track_caller]
 pub(super) fn assert_fails_with(result: Result<()>, words: &str) {
     let error = result.expect_err("the request fails").to_string();

@@ -185,3 +185,18 @@ pub(super) fn depose(node: &TestNode) {
     let entry = put_entry(last_committed.index + 1, term, "other", "1");
     node.append(&append_request(term, last_committed, entry.index, &[entry])).expect("accepted");
 }
+
+/// Lets `candidate` campaign, and returns whether a second node with `voters_log` grants the
+/// pre-vote.
+pub(super) fn wins_pre_vote(candidate: &TestNode, voters_log: &[Arc<Entry>]) -> bool {
+    let disk = ModelDisk::default();
+    let request = append_request(last_id(voters_log).term, LOG_START, 0, voters_log);
+    TestNode::start(&disk).append(&request).expect("accepted");
+
+    candidate.let_election_timer_expire();
+    let pre_vote = TestLink::connect(candidate, 3).receive();
+
+    // After a restart, the voter knows no leader, and so judges by the logs alone.
+    let reply = TestNode::start(&disk).request(3, pre_vote).expect("the voter replies");
+    matches!(reply, PeerReply::Vote(reply) if reply.vote_granted)
+}

@@ -1,6 +1,6 @@
 //! What a linearizable read waits for (rules 8 and 9), on the leader and on a follower.
 
-use super::clients::{TestClient, finish, prepare_linearizable_read, write};
+use super::clients::{finish, prepare_linearizable_read, start_follower_read, write};
 use super::links::{FOLLOWER_TERM, commit_all, depose, elect, elected_leader, follower_of_node_2};
 use super::*;
 use crate::command::operation::{Mutation, Operation, ResultKind};
@@ -117,15 +117,6 @@ fn the_error_of_a_read_never_mentions_a_write() {
         let error = finish(&leader, batch).result().expect_err("deposed").to_string();
         assert!(!error.contains("stored") && !error.contains("outcome"), "{error}");
     }
-}
-
-/// Starts a read on a follower. The client finishes once it may look at the store.
-fn start_follower_read(follower: &TestNode) -> TestClient<PendingBatch> {
-    TestClient::spawn(follower, |consensus| {
-        let mut batch = PendingBatch::default();
-        prepare_linearizable_read(consensus, &mut batch)?;
-        Ok(batch)
-    })
 }
 
 /// Sends the follower a heartbeat which says that a majority has confirmed `round`.
