@@ -3,7 +3,9 @@
 use kvstore::command::operation::Operation;
 use kvstore::consensus::state_machine::transfer::StateTransfer;
 use kvstore::peers::requests::PeerRequest;
-use kvstore::raft::{AppendOutcome, MemberChange, WaitOutcome};
+use kvstore::raft::{
+    AppendOutcome, MemberChange, RequestVote, RequestVoteReply, VoteKind, WaitOutcome,
+};
 
 use crate::cluster::{Cluster, append_entries, entry_id};
 
@@ -18,6 +20,78 @@ fn a_vote_counts_once_however_often_it_arrives() {
     }
 
     assert_eq!(cluster.node(1).term, 1, "two of five voters have won the pre-vote");
+}
+
+/// The other two nodes could elect a second leader.
+#[test]
+fn half_of_the_voters_are_no_majority() {
+    let mut cluster = Cluster::new(4);
+
+    assert!(cluster.time_out(1).request_vote(1, 2));
+
+    assert_eq!(cluster.node(1).term, 1, "two of four voters have won the pre-vote");
+}
+
+/// Node 3 may have given its vote in the new term to another candidate.
+#[test]
+fn a_vote_from_an_earlier_election_does_not_count() {
+    let mut cluster = Cluster::new(3);
+    cluster.time_out(1).request_vote(1, 2);
+    let delayed = cluster.node_mut(1).next_request_vote(3).unwrap();
+    let reply = RequestVoteReply { term: delayed.term, vote_granted: true };
+
+    cluster.time_out(1).request_vote(1, 2);
+    assert_eq!(cluster.node(1).term, delayed.term + 1);
+    cluster.node_mut(1).handle_request_vote_reply(3, &delayed, &reply);
+
+    assert!(!cluster.is_leader(1));
+}
+
+/// A node grants a pre-vote to any number of candidates.
+#[test]
+fn a_delayed_pre_vote_does_not_count_as_a_vote() {
+    let mut cluster = Cluster::new(3);
+    let delayed = cluster.time_out(1).node_mut(1).next_request_vote(3).unwrap();
+    let reply = RequestVoteReply { term: 1, vote_granted: true };
+
+    cluster.request_vote(1, 2);
+    assert_eq!(cluster.node(1).term, delayed.term);
+    cluster.node_mut(1).handle_request_vote_reply(3, &delayed, &reply);
+
+    assert!(!cluster.is_leader(1));
+}
+
+/// A voter's log can grow between the two phases, and it may not have been asked in the first.
+#[test]
+fn a_real_vote_checks_the_log_again() {
+    let mut cluster = Cluster::with_logs(&["1", "1", "1 1"]);
+    assert!(cluster.time_out(1).request_vote(1, 2), "node 1 wins the pre-vote");
+
+    assert!(!cluster.request_vote(1, 3));
+}
+
+/// Node 2 no longer knows whom it voted for in that term.
+#[test]
+fn a_voter_rejects_a_request_from_an_earlier_term() {
+    let mut cluster = Cluster::with_logs(&["1 3", "1 3", "1 3"]);
+    let request = RequestVote { term: 2, kind: VoteKind::Vote, last_log: entry_id(2, 3) };
+
+    let reply = cluster.node_mut(2).handle_request_vote(1, &request).unwrap();
+
+    assert!(!reply.vote_granted);
+}
+
+/// Between the two terms, another leader may have replaced what node 3 had acknowledged.
+#[test]
+fn an_acknowledgment_from_an_earlier_term_does_not_count() {
+    let mut cluster = Cluster::with_leader(3);
+    let request = cluster.put(1, "x").send(1, 3);
+    let delayed = cluster.receive(1, 3, &request).unwrap();
+
+    cluster.sync_and_apply(1).restart(1).elect(1, &[2]);
+    cluster.node_mut(1).handle_append_entries_reply(3, &request, &delayed);
+
+    assert_eq!(cluster.node(1).match_index(3), Some(0));
 }
 
 /// Two such logs would violate Log Matching, so a script cannot start from them.
