@@ -11,6 +11,7 @@ use kvstore::client::Client;
 use kvstore::command::operation::Operation;
 use kvstore::config::FsyncPolicy;
 use kvstore::node::ConnectionState;
+use kvstore::node::databases::prefix_keys;
 use kvstore::server::NodeServer;
 use tempfile::TempDir;
 
@@ -49,6 +50,27 @@ fn a_reply_that_reveals_a_delete_waits_until_it_is_durable() {
         let uncommitted_bytes = server.node.uncommitted_bytes();
         assert_eq!(uncommitted_bytes, 0, "'{}' did not wait", request.escape_ascii());
     }
+}
+
+/// The error says that another database has a key. A crash must not make that untrue.
+#[test]
+fn a_refused_flushdb_waits_until_the_key_that_it_reveals_is_durable() {
+    let directory = TempDir::new().unwrap();
+    let server = start_in_process(|configuration| {
+        configuration.data_dir = Some(directory.path().into());
+    });
+
+    let database = 1;
+    let request = prefix_keys([&b"GET"[..], b"k"].into_iter(), database);
+    let key = request.range(0..2).get(1);
+    server.node.execute(&Operation::put(key, b"v"), &mut ConnectionState::default()).unwrap();
+    assert!(server.node.uncommitted_bytes() > 0, "the write is already committed");
+
+    let mut connection = RawConnection::connect(server.address.port());
+    connection.assert_reply(encode_pipeline("MULTI; FLUSHDB"), "+OK\r\n+QUEUED\r\n");
+    connection.assert_reply(encode_pipeline("EXEC"), "-ERR FLUSHDB is not allowed");
+
+    assert_eq!(server.node.uncommitted_bytes(), 0);
 }
 
 /// An operator needs these replies most while the node's disk hangs.
