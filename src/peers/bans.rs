@@ -8,6 +8,10 @@
 //! A node may also be removed while it is running, and have writes that no other node has. It may
 //! still send those for a while, which is called a *handoff* ([`MemberList::handoffs`]).
 //! `replication/tombstone_gc.rs` lists its steps.
+//!
+//! A ban names an id, but A may still have C's address as a `--peer`. A seed counts as a member
+//! until someone answers there, so after a restart A would wait for C again. The list therefore
+//! remembers such *forgotten seeds*, which start as probes instead.
 
 use std::collections::BTreeSet;
 
@@ -54,12 +58,18 @@ impl MemberList {
         self.add_bans(&ids, BanAge::Recent)?;
 
         // An unresolved seed has no id to ban, so it is simply dropped. Probes stay.
+        if target_id.is_none() {
+            self.forgotten_addresses.insert(target.into());
+        }
         self.by_link.retain(|link, member| member.is_probe() || !links.contains(link));
 
         // The banned node may have been the one that responded behind a service name. Expect no
         // other node there until one responds again.
         for member in self.by_link.values_mut() {
-            if let Member::Probe { has_found_nodes, .. } = member {
+            if let Member::Probe { address, has_found_nodes } = member
+                && *has_found_nodes
+            {
+                self.forgotten_addresses.insert(address.clone());
                 *has_found_nodes = false;
             }
         }
@@ -98,9 +108,10 @@ impl MemberList {
             if !new_bans.contains(&id) {
                 continue;
             }
-            if let Some(removed) = self.by_link.remove(&link_id)
-                && let Some(seed) = removed.seed_address()
-            {
+            let Some(removed) = self.by_link.remove(&link_id) else { continue };
+            self.forgotten_addresses.extend(removed.addresses().iter().cloned());
+            if let Some(seed) = removed.seed_address() {
+                self.forgotten_addresses.insert(seed.into());
                 self.add(Member::probe(seed));
             }
         }
@@ -112,6 +123,30 @@ impl MemberList {
             }
         }
         Ok(())
+    }
+
+    /// Returns those of `seeds` whose node was removed, and at which none has answered since.
+    pub(crate) fn forgotten_seeds(&mut self, seeds: &[String]) -> BTreeSet<String> {
+        self.forgotten_addresses.retain(|address| {
+            let is_in_use = self.by_link.values().any(|entry| {
+                let expects_node = !matches!(entry, Member::Probe { has_found_nodes: false, .. });
+                expects_node && entry.seed_address() == Some(address)
+            });
+            seeds.contains(address) && !is_in_use
+        });
+        self.forgotten_addresses.clone()
+    }
+
+    /// Turns the seeds that [`Self::forgotten_seeds`] returned in an earlier run into probes.
+    pub(crate) fn restore_forgotten_seeds(&mut self, forgotten: &BTreeSet<String>) {
+        for entry in self.by_link.values_mut() {
+            if let Member::Seed { address, .. } = entry
+                && forgotten.contains(address)
+            {
+                *entry = Member::probe(address);
+            }
+        }
+        self.forgotten_addresses.clone_from(forgotten);
     }
 
     /// Makes room in a full list by banning a member at whose address another node now responds.

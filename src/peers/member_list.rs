@@ -79,6 +79,8 @@ pub struct MemberList {
     pub dial_policy: DialPolicy,
     /// The addresses and ids that `PARTITION` has cut off.
     pub(super) partitions: BTreeSet<String>,
+    /// The addresses of the entries that were removed with `PEER FORGET`. See [`super::bans`].
+    pub(super) forgotten_addresses: BTreeSet<String>,
     /// The evidence, if any, that this node has replaced a member and lost its data.
     pub(super) identity_mismatch: Option<IdentityMismatch>,
     next_link_id: LinkId,
@@ -111,6 +113,7 @@ impl MemberList {
             handoffs: BTreeSet::new(),
             dial_policy,
             partitions: BTreeSet::new(),
+            forgotten_addresses: BTreeSet::new(),
             identity_mismatch: None,
             next_link_id: LinkId(1),
             members_max,

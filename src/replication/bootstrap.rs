@@ -42,20 +42,26 @@
 //! An empty node cannot tell whether it is the first node of a new cluster or a member that has
 //! lost its data. While it knows of no member that may have data, it does not block reads, and
 //! after a timeout it assumes that it is the first. Two things limit the harm of a wrong guess. A
-//! peer that turns up late can make the node wait again ([`Bootstrap::should_catch_up`]), and the
-//! node stops being ready if a member dials it expecting another node id
-//! ([`MemberList::identity_mismatch_reason`]).
+//! peer that turns up late makes the node wait again ([`super::late_copy`], and
+//! [`Bootstrap::should_catch_up`]), and the node stops being ready if a member dials it expecting
+//! another node id ([`MemberList::identity_mismatch_reason`]).
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use log::{info, warn};
+
+use super::late_copy::LateCopy;
 use super::links::{LinkHandle, Links};
 use super::{ReplicationManager, SavedMembership};
+use crate::durability::seeds_file::SeedsFile;
 use crate::locks::lock;
 use crate::peers::member::Member;
 use crate::peers::member_list::MemberList;
 use crate::store::KeyValueStore;
 use crate::store::digest::SHARDS;
-use crate::types::{RunId, Timestamp};
+use crate::types::{NodeId, RunId, Timestamp};
 
 /// A node catches up with every peer that it reaches this soon after starting. Without a limit,
 /// the restart of one node would make all the others unready.
@@ -86,7 +92,7 @@ pub(super) struct CompletedSync {
 /// How far a bootstrap has got. Computed from the member list and the links, and never stored.
 ///
 /// A node can move back and forth between the first two states as it learns of members and loses
-/// them. `Done` is final.
+/// them. `Done` is final, unless a [late copy](super::late_copy) begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BootstrapState {
     /// No known member has data to send, but a node that does may still turn up.
@@ -126,16 +132,26 @@ pub(super) struct Bootstrap {
     is_catching_up: AtomicBool,
     /// Whether this incarnation needed to bootstrap when it started, and was given a `--peer`.
     started_empty_with_seeds: bool,
+    /// Locked only while the member list is.
+    late_copy: Mutex<LateCopy>,
 }
 
 impl Bootstrap {
     /// Creates the state of a node that starts with the given saved membership and seeds.
-    pub(super) fn new(saved: &SavedMembership, seeds: &[String]) -> Self {
+    pub(super) fn new(saved: &SavedMembership, seeds_file: &SeedsFile, seeds: &[String]) -> Self {
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),
             is_catching_up: AtomicBool::new(false),
             started_empty_with_seeds: saved.needs_bootstrap && !seeds.is_empty(),
+            late_copy: Mutex::new(LateCopy::new(seeds_file, &saved.list)),
         }
+    }
+
+    /// Returns what to save about the seeds, of which `forgotten` have been removed.
+    pub(super) fn to_seeds_file(&self, forgotten: BTreeSet<String>) -> SeedsFile {
+        let late_copy = lock(&self.late_copy);
+        let late_sources = late_copy.sources.clone();
+        SeedsFile { forgotten, has_unanswered_seed: late_copy.is_expected, late_sources }
     }
 
     /// Returns whether this node started empty and has not finished its bootstrap.
@@ -178,17 +194,42 @@ impl Bootstrap {
         max_timestamp: Timestamp,
     ) {
         let sync_pending = self.has_pending_sync(members, links, max_timestamp);
-        let state = if self.is_needed() {
-            BootstrapState::compute(members, links, uptime_ms)
-        } else {
-            BootstrapState::Done
-        };
+        let state = self.next_state(members, links, uptime_ms);
 
         // Both flags change while the caller has `members` locked, so a slower thread cannot
         // overwrite a newer result.
         self.is_needed.store(state != BootstrapState::Done, Ordering::SeqCst);
         let is_catching_up = sync_pending || state == BootstrapState::WaitingForMember;
         self.is_catching_up.store(is_catching_up, Ordering::SeqCst);
+    }
+
+    fn next_state(&self, members: &MemberList, links: &Links, uptime_ms: u64) -> BootstrapState {
+        let mut late_copy = lock(&self.late_copy);
+        if !late_copy.sources.is_empty() {
+            late_copy.update(members, links);
+            let is_over = late_copy.sources.is_empty();
+            return if is_over { BootstrapState::Done } else { BootstrapState::WaitingForMember };
+        }
+        if !self.is_needed() {
+            return BootstrapState::Done;
+        }
+
+        let state = BootstrapState::compute(members, links, uptime_ms);
+        if state == BootstrapState::Done {
+            let has_copy = completed_syncs(links).any(|sync| sync.has_data);
+            let unanswered = pending_seeds(members);
+
+            late_copy.is_expected = !has_copy && !unanswered.is_empty();
+            if late_copy.is_expected {
+                info!(
+                    "no node with data has answered at {} within {} s, so this node assumes that \
+                     the cluster is new",
+                    unanswered.join(", "),
+                    SEED_WAIT_MS / 1_000
+                );
+            }
+        }
+        state
     }
 
     /// Returns whether a connected peer still owes this node an initial sync that is worth waiting
@@ -289,6 +330,27 @@ impl Bootstrap {
 }
 
 impl ReplicationManager {
+    /// Reopens the bootstrap if the records that `sender` is about to deliver begin a late copy.
+    pub(super) fn check_for_late_copy(&self, sender: NodeId) {
+        let members = lock(&self.members);
+        let links = self.links();
+        let mut late_copy = lock(&self.bootstrap.late_copy);
+
+        // An ordinary bootstrap, which a restart can begin, already waits for the sender.
+        let is_bootstrapping = self.needs_bootstrap() && late_copy.sources.is_empty();
+        if is_bootstrapping || !late_copy.on_records(sender, &members, &links) {
+            return;
+        }
+        drop(late_copy);
+        drop(members);
+
+        info!("node {sender:016x} came late and has data; this node is not ready until it has all");
+        self.update_catching_up();
+        if let Err(error) = self.save_members() {
+            warn!("cannot save the member list: {error}");
+        }
+    }
+
     /// Records that the link's peer, in its incarnation `run_id`, has nothing more to send for this
     /// node's initial sync.
     pub(super) fn record_completed_sync(&self, link: &LinkHandle, run_id: RunId) {
@@ -341,10 +403,12 @@ fn may_discover_data(members: &MemberList, uptime_ms: u64) -> bool {
 
 /// Returns whether this node is still waiting for a response at one of its seed addresses.
 fn has_pending_seed(members: &MemberList, uptime_ms: u64) -> bool {
-    if uptime_ms >= SEED_WAIT_MS {
-        return false;
-    }
+    uptime_ms < SEED_WAIT_MS && !pending_seeds(members).is_empty()
+}
 
+/// Returns the seed addresses at which a node with data may have yet to respond.
+fn pending_seeds(members: &MemberList) -> Vec<&str> {
+    let mut pending = Vec::new();
     for member in members.by_link.values() {
         let is_pending = match member {
             Member::Seed { .. } => true,
@@ -356,11 +420,10 @@ fn has_pending_seed(members: &MemberList, uptime_ms: u64) -> bool {
             Member::Node(node) => node.seed_address.is_some() && !node.has_responded,
         };
         if is_pending {
-            return true;
+            pending.extend(member.seed_address());
         }
     }
-
-    false
+    pending
 }
 
 impl LinkHandle {

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use super::{MembershipStorage, SavedMembership};
 use crate::durability::Durability;
 use crate::durability::node_file::NodeFile;
+use crate::durability::seeds_file::SeedsFile;
 use crate::error::Result;
 use crate::locks::lock;
 use crate::peers::member::SavedMember;
@@ -47,6 +48,33 @@ pub(crate) fn membership_storage(durability: &Arc<Durability>) -> MembershipStor
     });
 
     MembershipStorage { last_saved, max_timestamp, save }
+}
+
+/// The file `seeds` of a data directory, with the contents that it has on disk.
+pub(crate) struct SeedsStorage {
+    durability: Arc<Durability>,
+    last_saved: Mutex<SeedsFile>,
+}
+
+impl SeedsStorage {
+    pub(crate) fn open(durability: &Arc<Durability>) -> Self {
+        let last_saved = Mutex::new(durability.load_seeds_file());
+        SeedsStorage { durability: Arc::clone(durability), last_saved }
+    }
+
+    pub(super) fn last_saved(&self) -> SeedsFile {
+        lock(&self.last_saved).clone()
+    }
+
+    /// Saves `file` if it differs from the one on disk.
+    pub(super) fn save(&self, file: SeedsFile) -> Result<()> {
+        let mut last_saved = lock(&self.last_saved);
+        if *last_saved != file {
+            self.durability.save_seeds_file(&file)?;
+            *last_saved = file;
+        }
+        Ok(())
+    }
 }
 
 fn load_membership(durability: &Durability) -> SavedMembership {
