@@ -270,9 +270,10 @@ impl ServerOptions {
         if is_raft && configuration.salvage && !self.force_new_cluster {
             return Err(usage_error(
                 "with --raft, --salvage requires --force-new-cluster. If other nodes are left, \
-                 restart this node with an empty --data-dir instead, and they will send it the \
-                 data. If this is the last node, run the server once with --force-new-cluster \
-                 --salvage, and then restart it without these two options",
+                 restart this node with an empty --data-dir instead, and with their addresses as \
+                 --peer, and they will send it the data. If this is the last node, run the server \
+                 once with --force-new-cluster --salvage, and then restart it without these two \
+                 options",
             ));
         }
         Ok(())

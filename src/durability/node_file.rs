@@ -128,10 +128,10 @@ fn check_version(line: &str) -> Result<()> {
 pub fn bad_node_file_error(reason: &str) -> Error {
     Error::Corrupt(format!(
         "the file {NODE_FILE} cannot be used: {reason}. If this node belongs to a cluster, move \
-         this directory aside and restart with an empty --data-dir, because its data could bring \
-         back deleted keys on all nodes. If it is the only node, move the file aside if it exists, \
-         and restart with --salvage; with --raft, run the server once with --force-new-cluster \
-         --salvage"
+         this directory aside and restart with an empty --data-dir and the --peer address of a \
+         member, because its data could bring back deleted keys on all nodes. If it is the only \
+         node, move the file aside if it exists, and restart with --salvage; with --raft, run the \
+         server once with --force-new-cluster --salvage"
     ))
 }
 

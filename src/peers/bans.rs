@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use log::info;
 
-use super::identity::ambiguous_address_error;
+use super::identity::{ambiguous_address_error, replaced_address_error};
 use super::member::{KnownNode, Member};
 use super::member_list::{MemberList, no_such_peer_error};
 use super::membership::banned_error;
@@ -52,7 +52,7 @@ impl MemberList {
         match target_id {
             Some(id) => ids.push(id),
             None if links.is_empty() => return Err(no_such_peer_error(target)),
-            None if ids.len() > 1 => return Err(ambiguous_address_error(target, &ids)),
+            None if ids.len() > 1 => return Err(self.several_members_error(target, &ids)),
             None => {}
         }
         self.add_bans(&ids, BanAge::Recent)?;
@@ -79,6 +79,13 @@ impl MemberList {
             self.bans.remove(&self.identity.node_id);
         }
         Ok(())
+    }
+
+    fn several_members_error(&self, address: &str, ids: &[NodeId]) -> Error {
+        match self.nodes().find(|node| node.is_replaced && ids.contains(&node.id)) {
+            Some(replaced) => replaced_address_error(address, ids, replaced.id),
+            None => ambiguous_address_error(address, ids),
+        }
     }
 
     /// Bans `ids`, and removes those members.

@@ -28,6 +28,7 @@ use super::hello::Hello;
 use super::identity::LinkId;
 use super::member::{KnownNode, Member};
 use super::member_list::{AddressSource, MemberList};
+use super::membership::data_loss_reason;
 use crate::error::{Error, Result};
 use crate::types::NodeId;
 
@@ -112,7 +113,8 @@ impl MemberList {
 
         if responder == self.identity.node_id {
             return Error::Unreachable(format!(
-                "{address} leads to this node itself; if node {expected:016x} is running \
+                "{address} leads to this node itself. If this node has replaced node \
+                 {expected:016x}, run PEER FORGET {expected:016x}. If that node is running \
                  elsewhere, restart it with an --advertise HOST:PORT at which it can be reached"
             ));
         }
@@ -263,14 +265,7 @@ impl MemberList {
             return None;
         }
 
-        let dialer = &mismatch.dialer_address;
-        Some(format!(
-            "possible data loss: {dialer} expected a different node id at this address. If this \
-             node lost its data directory, back up any new writes with `kvstore export --stale`, \
-             then restart it with an empty --data-dir and --peer {dialer}. If it is meant to be a \
-             separate cluster, restart it with a different --cluster. If the previous node was \
-             already removed with PEER FORGET, just restart this one"
-        ))
+        Some(data_loss_reason(&mismatch.dialer_address))
     }
 }
 

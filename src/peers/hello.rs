@@ -355,7 +355,7 @@ fn parse_id_field(field: &str) -> Result<u64> {
 }
 
 /// Returns the elements of an array of UTF-8 bulk strings, or `None` for any other response.
-fn as_strings(response: &Response) -> Option<Vec<&str>> {
+pub(super) fn as_strings(response: &Response) -> Option<Vec<&str>> {
     let Response::Array(elements) = response else { return None };
 
     let mut strings = Vec::with_capacity(elements.len());

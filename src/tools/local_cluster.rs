@@ -37,7 +37,7 @@ use self::node_client::NodeClient;
 use self::node_processes::{NodeOutput, NodeProcesses, ProcessEvent, SUPERVISOR_PID_VAR};
 use self::output::Output;
 use self::temporary_data::TemporaryData;
-use crate::config::Configuration;
+use crate::config::{Configuration, Settings};
 use crate::error::{Error, Result};
 use crate::locks::{poll, spawn};
 use crate::options::ServerOptions;
@@ -49,8 +49,8 @@ use crate::server::listen;
 /// How the line begins that a server prints once it listens. The supervisor waits for that line.
 pub const SERVER_STARTED: &str = "Server started";
 
-/// How long to wait for all nodes to become ready. This is generous, because a new cluster first
-/// waits a few seconds in case an existing one connects to it.
+/// How long to wait for all nodes to become ready. This is generous, because the nodes may first
+/// have to load their data and elect a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a node checks that its supervisor is still running.
@@ -96,8 +96,28 @@ pub fn run_until_stopped(
     Ok(outcome? && has_stopped_cleanly)
 }
 
+/// Makes the node that `--only` selects one of the founders of its local Raft cluster, as
+/// `--bootstrap-expect` does. Call this before [`ServerOptions::into_configuration`].
+///
+/// Otherwise the first node has no seeds, and creates a cluster whenever its directory is empty.
+pub fn expect_all_nodes(options: &mut ServerOptions, settings: &mut Settings) {
+    let (Some(count), Some(port)) = (options.nodes, options.only) else { return };
+    let configuration = &mut options.configuration;
+    if !configuration.raft.is_on {
+        return;
+    }
+    settings.bootstrap_expect.get_or_insert(count);
+
+    // `into_configuration` gives all other nodes their seeds.
+    if port == configuration.port {
+        for peer_port in (port..port.saturating_add(count)).skip(1) {
+            configuration.replication.seeds.push(format!("localhost:{peer_port}"));
+        }
+    }
+}
+
 /// Fails if any of the ports is in use. Some nodes of an earlier cluster may still be running, and
-/// a new first node would then create a second cluster next to them.
+/// the new nodes would then join them.
 fn check_ports_are_free(configuration: &Configuration, ports: Range<u16>) -> Result<()> {
     for port in ports {
         // The listener is dropped at once, which frees the port for the node.
@@ -250,7 +270,7 @@ impl Supervisor {
             };
             if let Ok(ProcessEvent::Exited { port, reason }) = event {
                 // If the first node fails, the options are probably wrong for all of them. If a
-                // later one fails, the cluster is still useful, and the user can restart that node.
+                // later one fails, the user can restart that node while the others run.
                 if port == self.processes.ports().start {
                     return Ok(ClusterStartup::Failed);
                 }

@@ -17,7 +17,7 @@ use kvstore::client::{Client, SILENCE_TIMEOUT};
 use super::network::Network;
 use super::{
     Node, Tmpfs, format_reply, poll, replication_field, replication_number, split_byte_args,
-    wait_until,
+    wait_until, wait_until_ready,
 };
 
 /// An election timeout that keeps failovers short, but is still long enough for a busy machine.
@@ -45,6 +45,37 @@ impl RaftCluster {
             let tmpfs = if network.is_some() { Tmpfs::mount(DISK_MIB) } else { None };
             Node::raft().with(options).on_machine(&network, index).on_tmpfs(tmpfs)
         }))
+    }
+
+    /// Configures `count` nodes that all have `--bootstrap-expect` and the same `--peer` list, as
+    /// in the manual's recipe. None is started.
+    pub fn founders(count: usize, options: &[&str]) -> RaftCluster {
+        let expect = format!("--bootstrap-expect={count}");
+        let mut nodes: Vec<Node> =
+            (0..count).map(|_| Node::raft().with(options).with(&[&expect])).collect();
+
+        let seeds: Vec<String> = nodes.iter().map(Node::address).collect();
+        for node in &mut nodes {
+            node.seeds.clone_from(&seeds);
+        }
+        RaftCluster { nodes }
+    }
+
+    /// Starts the nodes that are not running.
+    pub fn start_stopped(&mut self) {
+        for node in &mut self.nodes {
+            if !node.is_started() {
+                node.restart();
+            }
+        }
+    }
+
+    /// Waits until every running node is ready, and so is a voter.
+    #[track_caller]
+    pub fn wait_until_ready(&self) {
+        for node in self.running() {
+            wait_until_ready(node);
+        }
     }
 
     /// Starts these nodes, and waits until all are voters and have applied the whole log.

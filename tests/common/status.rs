@@ -46,3 +46,19 @@ pub fn metric(server: &Server, series: &str) -> f64 {
 pub fn own_keys(server: &Server) -> usize {
     metric(server, "db_keys{db=\"db0\"}") as usize
 }
+
+/// Returns the first command of the form `PEER FORGET id` that `message` recommends.
+pub fn find_forget_command(message: &str) -> Option<String> {
+    const ID_DIGITS: usize = 16;
+
+    let (_, rest) = message.split_once("run PEER FORGET ")?;
+    let id = rest.get(..ID_DIGITS).filter(|id| u64::from_str_radix(id, 16).is_ok())?;
+    Some(format!("PEER FORGET {id}"))
+}
+
+/// Returns the address in a message that recommends `--peer ADDRESS`.
+#[track_caller]
+pub fn recommended_seed(message: &str) -> String {
+    let (_, rest) = message.split_once(" --peer ").expect("the message names a seed");
+    rest.split_whitespace().next().unwrap_or_default().trim_end_matches('.').into()
+}

@@ -152,7 +152,8 @@ fn a_replaced_durable_member_stays_until_it_is_banned() {
 
     accept(&mut list, &durable(3, "n2:1")).expect("a member");
     let error = list.forget("n2:1").expect_err("ambiguous");
-    assert!(error.to_string().ends_with("its id: 0000000000000002, 0000000000000003"), "{error}");
+    assert!(error.to_string().contains("its id: 0000000000000002, 0000000000000003"), "{error}");
+    assert!(error.to_string().ends_with("run PEER FORGET 0000000000000002"), "{error}");
 
     list.forget("0000000000000002").expect("a valid id");
     assert_eq!(member_ids(&list), [3]);

@@ -5,6 +5,9 @@
 //! - A leader that is stopped leaves no client of another node in doubt: `handover.rs`.
 //! - Acknowledged writes survive even if all nodes crash at once: `persistence.rs`.
 //! - A node that is too far behind for the log still catches up: `state_transfer.rs`.
+//! - With `--bootstrap-expect`, one command line creates one cluster: `founding.rs`.
+//! - That holds whatever an operator wipes, removes and restarts: `operator.rs`.
+//! - A node that is out of place names a remedy, and the remedy works: `remedies.rs`.
 //! - New nodes join the right cluster, and two clusters never merge: `joining.rs`.
 //! - Any member but the last voter can be removed, and its id never returns: `removal.rs`.
 //! - Members stay connected, and find each other at new addresses: `links.rs`.
@@ -14,10 +17,13 @@
 //! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
 mod failover;
+mod founding;
 mod handover;
 mod joining;
 mod links;
+mod operator;
 mod persistence;
+mod remedies;
 mod removal;
 mod requests;
 mod state_transfer;

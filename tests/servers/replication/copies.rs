@@ -10,6 +10,7 @@
 
 use std::fs;
 
+use super::remedies::{REJOIN, check_rejoins};
 use crate::common::{
     FAST_ELECTIONS, Node, assert_has, assert_ok, get, peer_row, query, replicate, start_linked,
     wait_for_field, wait_for_peer_row, wait_for_peer_state, wait_for_peers, wait_for_reply,
@@ -72,11 +73,14 @@ fn a_stale_copy_accepts_no_writes_before_or_after_its_original_has_left() {
     // After that, it finds out that it is stale.
     drop(b);
     let refusal = wait_for_text("old copy", || query(&copy, "PUT order paid"));
-    assert_has(refusal, "kvstore export");
+    assert_has(&refusal, "kvstore export --stale");
 
     // The deleted key has not come back, and no write has slipped through between the two refusals.
     assert_eq!(get(&a, "k"), None);
     assert_eq!(get(&a, "order"), None);
+
+    assert_has(refusal, REJOIN);
+    check_rejoins(copy, &a);
 }
 
 /// A backup program copies B's log first, and only later the files that say how recent the

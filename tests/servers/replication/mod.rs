@@ -13,6 +13,8 @@
 //! - A node reports ready only when it has the cluster's data: `readiness.rs`.
 //! - While it waits for a peer's data, a node does not report a key as missing: `catching_up.rs`.
 //! - A removed node hands off its last writes, and cannot rejoin: `forgetting.rs`.
+//! - A seed that was removed, or that came late, is remembered across a restart: `seeds.rs`.
+//! - A node that is out of place names a remedy, and the remedy works: `remedies.rs`.
 //! - A copy of a data directory cannot pass for the original node: `copies.rs`.
 //!
 //! Nodes talk over a network:
@@ -38,6 +40,8 @@ mod future_timestamps;
 mod membership;
 mod peer_protocol;
 mod readiness;
+mod remedies;
+mod seeds;
 mod slow_links;
 mod tombstones;
 mod wrong_clock;

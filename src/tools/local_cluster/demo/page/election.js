@@ -29,10 +29,10 @@ function updateLastElection() {
 }
 
 function findLastElection() {
-  // The founder of a cluster becomes its first leader without being a candidate.
+  // A cluster's first election, for term 2, replaces no leader, so there is nothing to explain.
   const roleChanges = events.filter(event => event.kind === "role");
   const victory = roleChanges.findLast(event => event.role === "leader");
-  if (victory?.previous_role !== "candidate") {
+  if (victory?.previous_role !== "candidate" || victory.term === 2) {
     return null;
   }
 

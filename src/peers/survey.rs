@@ -1,0 +1,339 @@
+//! `PEER SURVEY`: asks every node behind a seed address whether it belongs to a Raft cluster.
+//!
+//! Node A starts without data, and may create a cluster only if none exists. Its links cannot tell
+//! it that. A link talks to one node behind a name and ignores the others, and what it knows may be
+//! seconds old. A *survey* opens a fresh connection to every IP address of every seed, and
+//! exchanges one [`SurveyReport`] on each. It adds no member and replaces no link's connection.
+//!
+//! ```text
+//! PEER SURVEY shop 00c0ffee00c0ffee 0123456789abcdef 192.0.2.1:8080 empty 3 -
+//! ```
+//!
+//! The fields are the `--cluster` name, the node id, the run id, the advertised address, and three
+//! for the [`Standing`]. The reply is an array of the same seven fields about the responder. A
+//! release that does not know the request replies with an error, which counts as no answer.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufReader, ErrorKind, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::hello::{add_hello_hint, as_strings};
+use super::identity::{Incarnation, format_id};
+use crate::addresses::{parse_advertised, parse_cluster, parse_id};
+use crate::command::Args;
+use crate::config::MEMBERS_MAX;
+use crate::error::{Error, Result};
+use crate::limits::escape_message;
+use crate::protocol::resp::client::{Response, encode_request};
+use crate::sockets::resolve;
+use crate::thread_group::ThreadGroup;
+use crate::types::ClusterId;
+
+/// The size limit for a reply. A roster of [`MEMBERS_MAX`] founders takes about 2 KiB.
+const REPLY_BYTES_MAX: u64 = 64 * 1024;
+
+// The words for a `Standing`, and for a field that it does not use.
+const MEMBER: &str = "member";
+const JOINING: &str = "joining";
+const EMPTY: &str = "empty";
+const UNUSED: &str = "-";
+
+/// The nodes that one survey has found, including the node that made it. The roster is empty if the
+/// survey has shown that no cluster may be created now.
+pub(crate) type Roster = BTreeSet<Incarnation>;
+
+/// What a Raft node says about itself in a survey.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SurveyReport {
+    /// The node's `--cluster` name.
+    pub(crate) cluster: String,
+    pub(crate) incarnation: Incarnation,
+    /// The `host:port` at which other nodes should dial the node.
+    pub(crate) address: String,
+    pub(crate) standing: Standing,
+}
+
+/// Whether a node belongs to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The node has the log of this cluster. It may have been removed from the cluster since.
+    Member(ClusterId),
+    /// The leader of this cluster has reached the node, whose log is still empty.
+    Joining(ClusterId),
+    /// The node has no data.
+    Empty {
+        /// The node's `--bootstrap-expect`, if it has that option.
+        expected: Option<u16>,
+        /// The result of the node's own latest survey.
+        roster: Roster,
+    },
+}
+
+/// The result of asking one IP address.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// The `--peer` address that resolved to it.
+    pub(crate) seed: String,
+    /// The report, or the reason why there is none.
+    pub(crate) report: Result<SurveyReport, String>,
+}
+
+/// Sends one node's report to others, and collects theirs.
+pub(crate) struct Survey<'a> {
+    pub(crate) own: &'a SurveyReport,
+    pub(crate) password: Option<&'a [u8]>,
+    /// How long to wait for a connection, and then for each part of the reply.
+    pub(crate) timeout: Duration,
+    /// Cancelling this group ends the waits for replies.
+    pub(crate) threads: &'a ThreadGroup,
+}
+
+impl Survey<'_> {
+    /// Asks all `seeds`, and returns at least one answer for each. Every seed gets a thread, so
+    /// that the timeouts of dead ones do not add up.
+    pub(crate) fn ask(&self, seeds: &[&str]) -> Vec<Answer> {
+        thread::scope(|scope| {
+            let mut workers = Vec::new();
+            for &seed in seeds {
+                let builder = thread::Builder::new().name("survey".into());
+                workers.push((seed, builder.spawn_scoped(scope, move || self.ask_seed(seed))));
+            }
+
+            let mut answers = Vec::new();
+            for (seed, worker) in workers {
+                let reports = match worker.map(|worker| worker.join()) {
+                    Ok(Ok(reports)) => reports,
+                    Ok(Err(panic)) => std::panic::resume_unwind(panic),
+                    Err(error) => vec![Err(format!("cannot start a thread: {error}"))],
+                };
+                for report in reports {
+                    answers.push(Answer { seed: seed.into(), report });
+                }
+            }
+            answers
+        })
+    }
+
+    /// Asks each IP address of `seed`.
+    ///
+    /// A name such as `localhost` has both an IPv4 and an IPv6 address, and a node listens on only
+    /// one of them. So it is enough that all addresses of one family answer.
+    fn ask_seed(&self, seed: &str) -> Vec<Result<SurveyReport, String>> {
+        let addresses = match resolve(seed) {
+            Ok(addresses) if !addresses.is_empty() => addresses,
+            Ok(_) => return vec![Err("the host name has no IP address".into())],
+            Err(error) => return vec![Err(error.to_string())],
+        };
+        let prefers_ipv4 = addresses[0].is_ipv4();
+        let (preferred, others): (Vec<_>, Vec<_>) =
+            addresses.into_iter().partition(|address| address.is_ipv4() == prefers_ipv4);
+
+        let mut reports = self.ask_each(&preferred);
+        if reports.iter().all(Result::is_ok) || others.is_empty() {
+            return reports;
+        }
+
+        let other_reports = self.ask_each(&others);
+        if other_reports.iter().all(Result::is_ok) {
+            reports.retain(Result::is_ok);
+        }
+        reports.extend(other_reports);
+        reports
+    }
+
+    fn ask_each(&self, addresses: &[SocketAddr]) -> Vec<Result<SurveyReport, String>> {
+        let mut reports = Vec::new();
+        for address in addresses {
+            let report = self.ask_address(address);
+            reports.push(report.map_err(|error| match addresses {
+                [_] => error.to_string(),
+                _ => format!("{address}: {error}"),
+            }));
+        }
+        reports
+    }
+
+    fn ask_address(&self, address: &SocketAddr) -> Result<SurveyReport> {
+        if self.threads.is_cancelled() {
+            return Err(Error::refused("this node is stopping"));
+        }
+
+        let stream = Arc::new(TcpStream::connect_timeout(address, self.timeout)?);
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
+        let _interrupt = self.threads.close_on_cancel(&stream);
+
+        // The error is not passed on, because Redis may quote the password in it.
+        if let Some(password) = self.password
+            && let Response::Error(..) = exchange(&stream, &[b"AUTH", password])?
+        {
+            let reason = "the peer did not take the password; give all nodes the same one";
+            return Err(Error::refused(reason));
+        }
+
+        let fields = self.own.to_fields();
+        let mut request: Vec<&[u8]> = vec![b"PEER", b"SURVEY"];
+        request.extend(fields.iter().map(String::as_bytes));
+
+        match exchange(&stream, &request)? {
+            Response::Error(code, message) => {
+                let text = if code == "ERR" { message } else { format!("{code} {message}") };
+                Err(Error::refused(add_hello_hint(escape_message(text))))
+            }
+            reply => as_strings(&reply)
+                .and_then(|fields| SurveyReport::parse(&fields))
+                .ok_or_else(malformed_report_error),
+        }
+    }
+}
+
+/// Sends one request, and reads its reply.
+fn exchange(mut stream: &TcpStream, request: &[&[u8]]) -> io::Result<Response> {
+    stream.write_all(&encode_request(request))?;
+
+    let response = Response::read_limited(&mut BufReader::new(stream), REPLY_BYTES_MAX);
+    response.map_err(|error| match error.kind() {
+        // This is how Unix reports a timeout, in words that would not help an operator.
+        ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
+        _ => error,
+    })
+}
+
+/// Encoding and decoding.
+impl SurveyReport {
+    /// Encodes the seven fields of a request or a reply.
+    pub(crate) fn to_fields(&self) -> [String; 7] {
+        let (word, detail, roster) = match &self.standing {
+            Standing::Member(id) => (MEMBER, format_id(*id), UNUSED.into()),
+            Standing::Joining(id) => (JOINING, format_id(*id), UNUSED.into()),
+            Standing::Empty { expected, roster } => {
+                let expected = expected.map_or(UNUSED.into(), |count| count.to_string());
+                (EMPTY, expected, encode_roster(roster))
+            }
+        };
+
+        [
+            self.cluster.clone(),
+            format_id(self.incarnation.node_id),
+            format_id(self.incarnation.run_id),
+            self.address.clone(),
+            word.into(),
+            detail,
+            roster,
+        ]
+    }
+
+    /// Decodes the arguments that follow `PEER SURVEY`.
+    pub(crate) fn from_args(args: Args) -> Result<SurveyReport> {
+        let fields: Option<Vec<&str>> = args.iter().map(|arg| str::from_utf8(arg).ok()).collect();
+        fields.and_then(|fields| SurveyReport::parse(&fields)).ok_or_else(malformed_report_error)
+    }
+
+    fn parse(fields: &[&str]) -> Option<SurveyReport> {
+        let [cluster, node_id, run_id, address, word, detail, roster] = *fields else {
+            return None;
+        };
+
+        let standing = match word {
+            MEMBER => Standing::Member(parse_id(detail)?),
+            JOINING => Standing::Joining(parse_id(detail)?),
+            EMPTY => {
+                let expected = if detail == UNUSED { None } else { Some(detail.parse().ok()?) };
+                Standing::Empty { expected, roster: parse_roster(roster)? }
+            }
+            _ => return None,
+        };
+
+        Some(SurveyReport {
+            cluster: parse_cluster(cluster).ok()?,
+            incarnation: Incarnation { node_id: parse_id(node_id)?, run_id: parse_id(run_id)? },
+            address: parse_advertised(address).ok()?,
+            standing,
+        })
+    }
+}
+
+/// Writes each node as `node id/run id`, with commas in between.
+fn encode_roster(roster: &Roster) -> String {
+    if roster.is_empty() {
+        return UNUSED.into();
+    }
+
+    let mut nodes = Vec::new();
+    for node in roster {
+        nodes.push(format!("{}/{}", format_id(node.node_id), format_id(node.run_id)));
+    }
+    nodes.join(",")
+}
+
+fn parse_roster(text: &str) -> Option<Roster> {
+    let mut roster = Roster::new();
+    if text == UNUSED {
+        return Some(roster);
+    }
+
+    for node in text.split(',') {
+        let (node_id, run_id) = node.split_once('/')?;
+        roster.insert(Incarnation { node_id: parse_id(node_id)?, run_id: parse_id(run_id)? });
+        if roster.len() > MEMBERS_MAX {
+            return None;
+        }
+    }
+    Some(roster)
+}
+
+fn malformed_report_error() -> Error {
+    Error::refused("PEER SURVEY: malformed message; run the same release on all nodes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INCARNATION: Incarnation = Incarnation { node_id: 0xC0_FFEE, run_id: 7 };
+
+    fn report(standing: Standing) -> SurveyReport {
+        let address = "192.0.2.1:8080".into();
+        SurveyReport { cluster: "shop".into(), incarnation: INCARNATION, address, standing }
+    }
+
+    #[test]
+    fn a_report_keeps_its_fields() {
+        let roster = Roster::from([INCARNATION, Incarnation { node_id: 1, run_id: 2 }]);
+
+        for (standing, expected_end) in [
+            (Standing::Member(10), "member 000000000000000a -"),
+            (Standing::Joining(10), "joining 000000000000000a -"),
+            (Standing::Empty { expected: None, roster: Roster::new() }, "empty - -"),
+            (
+                Standing::Empty { expected: Some(2), roster },
+                "empty 2 0000000000000001/0000000000000002,0000000000c0ffee/0000000000000007",
+            ),
+        ] {
+            let report = report(standing);
+            let text = report.to_fields().join(" ");
+            let expected_start = "shop 0000000000c0ffee 0000000000000007 192.0.2.1:8080";
+            assert_eq!(text, format!("{expected_start} {expected_end}"));
+
+            let fields: Vec<&str> = text.split(' ').collect();
+            assert_eq!(SurveyReport::parse(&fields), Some(report));
+        }
+    }
+
+    #[test]
+    fn a_report_with_an_invalid_or_missing_field_is_refused() {
+        let valid =
+            report(Standing::Empty { expected: Some(3), roster: Roster::new() }).to_fields();
+        let valid: Vec<&str> = valid.iter().map(String::as_str).collect();
+        assert_eq!(SurveyReport::parse(&valid[1..]), None);
+
+        for index in 0..valid.len() {
+            let mut fields = valid.clone();
+            fields[index] = "two\nlines";
+            assert_eq!(SurveyReport::parse(&fields), None, "field {index}");
+        }
+    }
+}

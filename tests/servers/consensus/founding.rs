@@ -1,0 +1,146 @@
+//! With `--bootstrap-expect`, every node keeps one command line for the cluster's whole life.
+//!
+//! `src/consensus/founding/tests.rs` tries the orders of events. These tests check that real nodes
+//! make the surveys, and say what they are waiting for.
+
+use tempfile::TempDir;
+
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, assert_ok, free_ports, kvstore, query,
+    replication_number, run, wait_for_reply, wait_until_not_ready, wait_until_ready,
+};
+
+/// Two of three would be a majority. But the third may be the only one that has the data.
+#[test]
+fn the_cluster_is_created_when_the_last_founder_starts() {
+    let mut cluster = RaftCluster::founders(3, &[FAST_ELECTIONS, "--request-timeout=1"]);
+    cluster[1].restart();
+    cluster[2].restart();
+
+    let waiting = format!("waiting for an answer from {} (", cluster[0].address());
+    wait_until_not_ready(&cluster[1], &waiting);
+    cluster[1].wait_for_log(&waiting);
+    let refusal = query(&cluster[2], "SET k v");
+    assert_has(&refusal, "CLUSTERDOWN this node has not joined a cluster yet");
+    assert_has(&refusal, "(not stored)");
+
+    cluster[0].restart();
+    cluster.wait_until_ready();
+    cluster.put("k", "v");
+    assert_eq!(replication_number(&cluster[0], "raft_voters"), 3);
+
+    let has_created = |node: &&Node| node.log().contains("creating a new cluster");
+    assert_eq!(cluster.running().filter(has_created).count(), 1);
+}
+
+#[test]
+fn nodes_that_have_lost_their_data_wait_for_the_survivor_whether_it_is_down_or_up() {
+    let mut cluster = RaftCluster::founders(3, &[FAST_ELECTIONS]);
+    cluster.start_stopped();
+    cluster.wait_until_ready();
+    cluster.put("name", "Dylan");
+    cluster.wait_until_converged();
+
+    let survivor = cluster[2].address();
+    cluster[2].kill();
+    cluster[0].wipe();
+    cluster[1].wipe();
+    cluster[0].restart();
+    cluster[1].restart();
+    wait_until_not_ready(&cluster[0], &format!("waiting for an answer from {survivor} ("));
+
+    cluster[2].restart();
+    wait_until_not_ready(&cluster[0], &format!("{survivor} belongs to a cluster"));
+    wait_until_not_ready(&cluster[2], "no leader: 1 of 3 voters answer");
+
+    // The majority is gone for good. The same command lines also work after this remedy.
+    cluster[2].kill();
+    run(&mut cluster[2].command_with(&["--force-new-cluster"]), "").success();
+    cluster[2].restart();
+    cluster.wait_until_ready();
+    assert_eq!(query(&cluster[0], "GET name"), "Dylan");
+}
+
+#[test]
+fn a_node_with_other_options_is_named_until_it_is_corrected() {
+    let mut cluster = RaftCluster::founders(2, &[FAST_ELECTIONS]);
+    let correct_options = cluster[1].options.clone();
+    let address = cluster[1].address();
+    cluster[0].restart();
+
+    for (options, complaint) in [
+        ("--raft", format!("{address} was not started with --bootstrap-expect 2")),
+        ("--raft --bootstrap-expect=3", format!("{address} was not started with")),
+        ("--raft --bootstrap-expect=2 --cluster=b", "with the same --cluster".into()),
+    ] {
+        cluster[1].options = options.split(' ').map(String::from).collect();
+        cluster[1].restart();
+        wait_until_not_ready(&cluster[0], &complaint);
+    }
+
+    cluster[1].options = correct_options;
+    cluster[1].restart();
+    cluster.wait_until_ready();
+}
+
+#[test]
+fn a_single_founder_needs_no_other_node() {
+    let mut cluster = RaftCluster::founders(1, &[FAST_ELECTIONS]);
+    cluster.start_stopped();
+    wait_for_reply(&cluster[0], "SET k v", "OK");
+}
+
+/// The last node of a cluster that has shrunk still has its `--peer` list.
+#[test]
+fn the_only_voter_does_not_wait_for_a_dead_seed_when_it_stops() {
+    let mut cluster = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    cluster.put("k", "v");
+    let mut node = cluster.nodes.remove(0).peer(free_ports(1)).start();
+    wait_for_reply(&node, "SET k w", "OK");
+
+    node.connect().send("SHUTDOWN\n");
+
+    node.wait_for_log("stopped by SHUTDOWN");
+    let log = node.take().log();
+    assert!(!log.contains("may be missing"), "{log}");
+}
+
+#[test]
+fn the_option_needs_raft_and_seeds() {
+    for (node, complaint) in [
+        (Node::disk().peer(1), "--bootstrap-expect needs --raft"),
+        (Node::raft(), "--bootstrap-expect 3 needs the addresses"),
+    ] {
+        for options in [&["--bootstrap-expect=3"][..], &["--bootstrap-expect=3", "--check"]] {
+            let output = run(&mut node.command_with(options), "");
+            assert_eq!(output.code, Some(2));
+            assert_has(output.stderr, complaint);
+        }
+    }
+}
+
+/// The first node of a local cluster has no `--peer` on its command line.
+#[test]
+fn the_first_node_of_a_local_cluster_rejoins_after_it_has_lost_its_directory() {
+    let first_port = free_ports(3);
+    let directory = TempDir::new().unwrap();
+    let start = |port: u16| {
+        let options = format!("--nodes 3 --raft {FAST_ELECTIONS} --only {port} --data-dir");
+        let mut command = kvstore(format!("server {first_port} {options}"));
+        command.arg(directory.path());
+        Server::spawn(command).expect("the node starts")
+    };
+    let [first, second, third] = [0, 1, 2].map(|offset| start(first_port + offset));
+    for node in [&first, &second, &third] {
+        wait_until_ready(node);
+    }
+    assert_ok(&second, "SET name Dylan");
+
+    drop([first, second, third]);
+    std::fs::remove_dir_all(directory.path().join(first_port.to_string())).unwrap();
+    let first = start(first_port);
+    wait_until_not_ready(&first, "waiting for an answer from");
+
+    let _others = [start(first_port + 1), start(first_port + 2)];
+    wait_for_reply(&first, "GET name", "Dylan");
+}

@@ -1,0 +1,155 @@
+//! Each test provokes a message about membership, and does exactly what the message says.
+//!
+//! The remedies of a removed node are in `removal.rs`, and those after the loss of a majority are
+//! in `survivors.rs`.
+
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, assert_has, assert_ok, find_forget_command, kvstore, poll,
+    query, readiness, recommended_seed, replication_field, run, wait_for_peers, wait_for_reply,
+    wait_for_text, wait_until_not_ready, wait_until_ready,
+};
+
+/// All three nodes run, but one more failure would stop the cluster.
+#[test]
+fn every_message_about_a_replaced_voter_names_the_command_that_removes_it() {
+    let mut cluster = RaftCluster::founders(3, &[FAST_ELECTIONS]);
+    cluster.start_stopped();
+    cluster.wait_until_ready();
+    let wiped = cluster.follower();
+    let command = format!("PEER FORGET {}", replication_field(&cluster[wiped], "node_id"));
+
+    cluster[wiped].restart_empty();
+
+    let node = &cluster[wiped];
+    wait_until_not_ready(node, &command);
+    wait_for_peers(node, &command);
+    for node in cluster.running() {
+        node.wait_for_log(&format!("has lost its data, run {command}"));
+    }
+    let by_address = format!("PEER FORGET {}", node.address());
+    wait_for_text(&command, || query(node, &by_address));
+
+    wait_for_reply(node, &command, "OK");
+    cluster.wait_until_ready();
+}
+
+#[test]
+fn a_learner_names_the_dead_voter_that_keeps_it_from_voting() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    let dead = cluster.follower();
+    let command = format!("PEER FORGET {}", replication_field(&cluster[dead], "node_id"));
+    cluster[dead].kill();
+
+    // The leader counts a voter as reachable for an election timeout after its last reply. A `WAIT`
+    // for both followers takes longer than that.
+    let leader = &cluster[cluster.leader()];
+    leader.connect().assert_reply("PUT k v\nWAIT 2 600\n", "OK\n1\n");
+
+    let mut new_node = Node::raft().with(&[FAST_ELECTIONS]);
+    new_node.seeds = cluster.running().map(Node::address).collect();
+    let new_node = new_node.start();
+
+    wait_until_not_ready(&new_node, &command);
+    wait_for_reply(&new_node, &command, "OK");
+    wait_until_ready(&new_node);
+}
+
+/// No link dials the address of a removed member, but the others still list it as a seed.
+#[test]
+fn an_empty_first_node_refuses_writes_after_its_removal_and_both_remedies_work() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    cluster.put("name", "Dylan");
+    cluster[0].wipe();
+    wait_for_reply(&cluster[1], &format!("PEER FORGET {}", cluster[0].address()), "OK");
+
+    // The default election timeout gives the others time to call, even on a busy machine.
+    let first = &mut cluster[0];
+    first.options = vec!["--raft".into()];
+    first.restart();
+    let advice = wait_until_not_ready(first, "possible data loss");
+    assert_has(query(first, "SET order paid"), "(not stored)");
+    run(&mut kvstore(format!("export {} --stale", first.address())), "").success();
+
+    assert_has(&advice, "restart it with a different --cluster");
+    first.options.extend([FAST_ELECTIONS.into(), "--cluster=other".into()]);
+    first.restart();
+    wait_until_ready(first);
+    assert_ok(first, "SET order paid");
+
+    first.options.pop();
+    first.seeds = vec![recommended_seed(&advice)];
+    first.restart_empty();
+    wait_until_ready(first);
+    assert_eq!(query(first, "GET name"), "Dylan");
+}
+
+#[test]
+fn nodes_that_all_wait_to_join_create_a_cluster_with_the_recommended_option() {
+    let mut cluster = RaftCluster::founders(2, &[FAST_ELECTIONS]);
+    let option = cluster.nodes.iter_mut().filter_map(|node| node.options.pop()).last().unwrap();
+    cluster.start_stopped();
+
+    wait_until_not_ready(&cluster[0], "the same --peer list and --bootstrap-expect");
+
+    for node in &mut cluster.nodes {
+        node.options.push(option.clone());
+        node.restart();
+    }
+    cluster.wait_until_ready();
+}
+
+#[test]
+fn two_clusters_are_merged_as_their_message_says() {
+    let main = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    main.put("name", "Dylan");
+    let mut stray = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    stray.put("order", "paid");
+
+    let mut stray = stray.nodes.remove(0).peer(main[0].port).start();
+    wait_until_not_ready(
+        &stray,
+        "back up one with `kvstore export --stale`, restart its nodes with",
+    );
+    wait_for_reply(&stray, "GET order", "paid");
+    assert_eq!(readiness(&main[0]), "200 ready");
+
+    let backup = run(&mut kvstore(format!("export {} --stale", stray.address())), "").success();
+    stray.restart_empty();
+    wait_until_ready(&stray);
+    run(&mut kvstore(format!("client {}", main[0].address())), &backup).success();
+    assert_eq!(query(&stray, "MGET name order"), "Dylan\npaid\n");
+}
+
+#[test]
+fn a_copy_of_a_running_member_becomes_a_member_of_its_own() {
+    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    cluster.put("name", "Dylan");
+
+    let mut copy = cluster[1].copy().start();
+    wait_until_not_ready(&copy, "an empty --data-dir and the --peer address of a member");
+
+    copy.seeds = vec![cluster[0].address()];
+    copy.restart_empty();
+    wait_until_ready(&copy);
+    assert_eq!(query(&copy, "GET name"), "Dylan");
+}
+
+/// The damaged node created the cluster, so its own command line has no `--peer`.
+#[test]
+fn a_first_node_with_a_damaged_directory_rejoins() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    cluster.put("name", "Dylan");
+    cluster[0].kill();
+    std::fs::write(cluster[0].directory().join("node"), "damaged").unwrap();
+
+    let failure = run(&mut cluster[0].command_with(&[]), "").stderr;
+    assert_has(failure, "an empty --data-dir and the --peer address of a member");
+
+    cluster[0].seeds = vec![cluster[1].address()];
+    cluster[0].restart_empty();
+    let command =
+        poll("the node names its old id", || find_forget_command(&readiness(&cluster[0])));
+    wait_for_reply(&cluster[0], &command, "OK");
+    cluster.wait_until_ready();
+    assert_eq!(query(&cluster[0], "GET name"), "Dylan");
+}
