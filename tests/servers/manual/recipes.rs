@@ -7,7 +7,9 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::common::network::Network;
-use crate::common::{Output, Server, assert_has, binary, code_blocks, run, wait_for_text};
+use crate::common::{
+    Output, Server, assert_has, binary, code_blocks, have, require, run, wait_for_text,
+};
 
 const RECIPES: &str = "src/book/recipes.md";
 
@@ -112,12 +114,17 @@ fn the_side_project_recipe_restores_its_nightly_backup() {
 
 #[test]
 fn the_three_machine_recipe_survives_the_loss_of_its_first_node() {
+    const ALL_READY: &str = "ready\nready\nready\n";
+
+    require!(have("curl", "curl"));
     let Some(machines) = Machines::create(3) else { return };
     let blocks = code_blocks(RECIPES, "sh");
-    let [first, second, third, count_voters, increment, first_again] =
-        &blocks[SIDE_PROJECT_BLOCKS..]
-    else {
+    let [server, check, increment, forget_first] = &blocks[SIDE_PROJECT_BLOCKS..] else {
         panic!("the recipe has other steps than this test");
+    };
+    let start = |machine: usize| {
+        let address = format!("192.0.2.{}", machine + 1);
+        machines.start_server(machine, &server.replace("$ADDRESS", &address))
     };
 
     // The first recipe creates the password, and the reader copies it.
@@ -128,18 +135,19 @@ fn the_three_machine_recipe_survives_the_loss_of_its_first_node() {
         fs::copy(machines.path(0, "password"), machines.path(machine, "password")).unwrap();
     }
 
-    let mut first_node = machines.start_server(0, first);
-    let mut second_node = machines.start_server(1, second);
-    let _third_node = machines.start_server(2, third);
-    machines.wait_for_output(0, count_voters, "raft_voters:3");
-
+    let [mut first_node, mut second_node, _third_node] = [0, 1, 2].map(start);
+    machines.wait_for_output(0, check, ALL_READY);
     assert_next_count(&machines, increment, "1");
 
     first_node.kill();
     assert_next_count(&machines, increment, "2");
 
+    fs::remove_dir_all(machines.path(0, "data")).unwrap();
+    machines.wait_for_output(2, forget_first, "OK");
+    let _first_node = start(0);
+    machines.wait_for_output(0, check, ALL_READY);
+
     // Without the second node, there is a quorum only if the first has rejoined.
-    let _first_node = machines.start_server(0, first_again);
     second_node.kill();
     assert_next_count(&machines, increment, "3");
 }

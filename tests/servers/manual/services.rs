@@ -1,15 +1,17 @@
-//! Runs the commands of the compose file and the systemd unit in `src/book/operations.md`, as
-//! ordinary processes. Each container is a network namespace.
+//! Runs the commands for Docker, Kubernetes and systemd in `src/book/operations.md`, as ordinary
+//! processes. Each container is a network namespace.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use kvstore::client::Client;
 
 use crate::common::network::{Network, host};
 use crate::common::{
-    Server, WAIT_TIMEOUT, binary, code_blocks, format_reply, have, query, require, run,
-    shell_quote, signal, temp_file_with, wait_for_peers, wait_for_text, wait_until,
+    Server, WAIT_TIMEOUT, binary, code_blocks, format_reply, have, query, replication_number,
+    require, run, shell_quote, signal, temp_file_with, wait_for_peers, wait_for_text, wait_until,
+    wait_until_not_ready, wait_until_ready,
 };
 
 const OPERATIONS: &str = "src/book/operations.md";
@@ -23,6 +25,8 @@ fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
     let commands: Vec<&str> =
         compose_file.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
     assert_eq!(commands.len(), 3);
+    let shared_variables = compose_file.lines().filter_map(|line| line.trim().strip_prefix("- "));
+    let variables: Vec<&str> = variables.split(' ').chain(shared_variables).collect();
 
     let folder = tempfile::tempdir().unwrap();
     let hosts = temp_file_with("198.18.0.1 node1\n198.18.0.2 node2\n198.18.0.3 node3\n");
@@ -30,7 +34,7 @@ fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
     for (index, arguments) in commands.iter().enumerate() {
         let mut command = network.run_with_hosts(index, hosts.path(), binary());
         command.arg("server").args(arguments.split(' '));
-        command.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
+        command.envs(variables.iter().filter_map(|variable| variable.split_once('=')));
         command.env("KVSTORE_PASSWORD", "secret");
         command.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
         nodes.push(network.serve(index, command));
@@ -47,6 +51,63 @@ fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
     for mut node in nodes {
         signal(node.pid(), "TERM");
         assert_eq!(node.exit_code(), Some(0));
+    }
+}
+
+#[test]
+fn the_pods_of_the_stateful_set_form_a_cluster() {
+    let Some(network) = Network::create(3) else { return };
+    let blocks = code_blocks(OPERATIONS, "sh");
+    let script =
+        blocks.iter().find(|block| block.contains("$HOSTNAME")).expect("the pods' command");
+    let script =
+        script.replace("exec kvstore", &format!("exec {}", shell_quote(binary().display())));
+
+    let folder = tempfile::tempdir().unwrap();
+    let hosts = temp_file_with("198.18.0.1 kv-0.kv\n198.18.0.2 kv-1.kv\n198.18.0.3 kv-2.kv\n");
+    let pods = [0, 1, 2].map(|index| {
+        let mut command = network.run_with_hosts(index, hosts.path(), Path::new("sh"));
+        command.args(["-c", &format!("HOSTNAME=kv-{index}; {script}")]);
+        command.env("KVSTORE_BIND", "0.0.0.0").env("KVSTORE_PASSWORD", "secret");
+        command.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
+        network.serve(index, command)
+    });
+
+    for pod in &pods {
+        wait_until_ready(pod);
+    }
+}
+
+/// The name has four addresses, and each half has the two nodes that are expected. But the other
+/// half may have the cluster's data, so every address must answer.
+#[test]
+fn founders_behind_one_host_name_wait_for_all_of_its_addresses() {
+    const NODE_COUNT: usize = 4;
+
+    let Some(network) = Network::create(NODE_COUNT) else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let host_lines: String = (0..NODE_COUNT).map(|index| host(index) + " kv\n").collect();
+    let hosts = temp_file_with(host_lines);
+
+    set_halves_cut(&network, true);
+    let mut nodes = Vec::new();
+    for index in 0..NODE_COUNT {
+        let mut command = network.run_with_hosts(index, hosts.path(), binary());
+        command.args(["server", "8080", "--raft", "--bootstrap-expect=2", "--peer=kv:8080"]);
+        command.args([
+            "--insecure",
+            "--bind=0.0.0.0",
+            &format!("--advertise={}:8080", host(index)),
+        ]);
+        command.arg("--data-dir").arg(folder.path().join(index.to_string()));
+        nodes.push(network.serve(index, command));
+    }
+    wait_until_not_ready(&nodes[0], &format!("kv:8080 ({}:8080: ", host(3)));
+
+    set_halves_cut(&network, false);
+    for node in &nodes {
+        wait_until_ready(node);
+        assert_eq!(replication_number(node, "raft_voters"), NODE_COUNT as u64);
     }
 }
 
