@@ -17,7 +17,7 @@ fi
 kvstore=()
 for argument in "$@"; do
     if [ -f "$argument" ]; then
-        argument=$(cd "$(dirname "$argument")" && pwd)/$(basename "$argument")
+        argument=$(CDPATH='' cd "$(dirname "$argument")" && pwd)/$(basename "$argument")
     fi
     kvstore+=("$argument")
 done

@@ -7,7 +7,7 @@
 # The exit code is 0 on success, 1 if the stage is not passed, and 2 if the command cannot be used.
 # This script must work with bash 3.2 and the sed and grep of macOS.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 command=src/book/write_raft.sh
 gaps=src/book/write_raft_gaps.txt
