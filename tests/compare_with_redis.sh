@@ -14,7 +14,8 @@
 #   versions      SET with two live peers, beside the commit that OTHER_COMMIT names instead of Redis. Both are built with
 #                 this checkout's profile. Or OTHER_KVSTORE names a program, whose profile is then up to you
 #   durable       the same with --fsync always
-#   raft          the same with --raft: SET at the leader of three nodes, with 1, 50 and 500 connections
+#   raft          the same with --raft: SET and GET at the leader of three nodes and at a follower, with 1, 50 and 500
+#                 connections and in pipelines
 #   load          latency while up to 10,000,000 keys are loaded, pipeline 1, 8, 16 and 64
 #   large         8,000,000 of 10,000,000 keys: memory, throughput (one round of loading, 4 GB)
 #   rate          latency at 45,000 requests a second, about a third of what both can do
@@ -183,6 +184,14 @@ compare_pipelines() {
 compare_500_connections() {
     compare "$1, pipeline 1" "$2" "$3" set,get 500 1 120000
     compare "$1, pipeline 16" "$2" "$3" set,get 500 16 1200000
+}
+
+# compare_raft_nodes ROLE KVSTORE_PORT OTHER_PORT
+compare_raft_nodes() {
+    compare "$1, 1 connection" "$2" "$3" set,get 1 1 500
+    compare "$1, 50 connections" "$2" "$3" set,get 50 1 10000
+    compare "$1, 500 connections" "$2" "$3" set,get 500 1 15000
+    compare "$1, 50 connections, pipeline 16" "$2" "$3" set,get 50 16 100000
 }
 
 # seconds NAME: the median of the lines "NAME,nanoseconds" in $work/times
@@ -377,9 +386,11 @@ raft)
     start_raft_cluster ours
     program=$other start_raft_cluster theirs
     load_both_clusters
-    compare "raft, 1 connection" "$ours" "$theirs" set 1 1 1500
-    compare "raft, 50 connections" "$ours" "$theirs" set 50 1 20000
-    compare "raft, 500 connections" "$ours" "$theirs" set 500 1 30000
+    compare_raft_nodes leader "$ours" "$theirs"
+    compare_raft_nodes follower "$ours_second" "$theirs_second"
+    for port in "$ours" "$theirs"; do
+        [ "$(redis-cli -p "$port" role | head -n 1)" = master ] || { echo "a leader has changed; measure again" >&2; exit 1; }
+    done
     ;;
 replication)
     start_kvstore_cluster ours
