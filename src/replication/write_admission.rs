@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use super::ReplicationManager;
 use super::links::Links;
 use super::waiting::POLL_INTERVAL;
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, NOT_STORED, Result};
 use crate::locks::lock;
 use crate::peers::member_list::MemberList;
 use crate::peers::membership::REMOVED;
@@ -230,7 +230,7 @@ impl ReplicationManager {
 
         match self.fence_reason() {
             Some(reason) => {
-                Err(Error::refused_as(Code::ClusterDown, format!("{reason} (not stored)")))
+                Err(Error::refused_as(Code::ClusterDown, format!("{reason} ({NOT_STORED})")))
             }
             None => Ok(()),
         }
