@@ -3,8 +3,10 @@
 //! The numbers are rounded, so that an ordinary change need not update them. These tests fail once
 //! a number is far enough off to mislead.
 
+use std::collections::BTreeSet;
+
 use crate::sources::{find_files, read};
-use crate::tour::tour_excerpts;
+use crate::tour::{tour_excerpts, tour_pages};
 
 /// How far a stated number may be from the real one.
 const ERROR_PERCENT_MAX: usize = 20;
@@ -38,6 +40,35 @@ fn the_readme_states_the_size_of_the_source_and_of_the_tour() {
 
     assert_close("src/", word_before(&readme, "lines of Rust"), count_lines("src"));
     assert_close("the tour", word_before(&readme, "lines of excerpts"), count_excerpt_lines());
+}
+
+/// Returns the files that the chapters of the tour list under "Files to read whole".
+fn recommended_files() -> BTreeSet<String> {
+    let mut files = BTreeSet::new();
+    for page in tour_pages() {
+        let text = read(page);
+        let Some((_, rest)) = text.split_once("## Files to read whole") else { continue };
+        let (section, _) = rest.split_once("\n---").expect("the end of the page");
+
+        for code in section.split('`') {
+            if code.starts_with("src/") && code.ends_with(".rs") {
+                files.insert(code.to_string());
+            }
+        }
+    }
+    files
+}
+
+#[test]
+fn the_readme_states_the_whole_reading_budget_of_the_tour() {
+    let readme = read("README.md").replace('\n', " ");
+    let files = recommended_files();
+    let line_count = files.iter().map(|file| read(file).lines().count()).sum();
+    let word_count = tour_pages().iter().map(|page| read(page).split_whitespace().count()).sum();
+
+    assert_close("the tour's text", word_before(&readme, "words and"), word_count);
+    assert_eq!(word_before(&readme, "files of the source"), files.len().to_string());
+    assert_close("the tour's files", word_before(&readme, "lines to read whole"), line_count);
 }
 
 #[test]

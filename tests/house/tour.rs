@@ -68,7 +68,7 @@ fn skip_past<'l, 'p>(lines: &'l [&'l str], passage: &[&'p str]) -> Result<&'l [&
     Err(passage[longest_match])
 }
 
-fn tour_pages() -> Vec<PathBuf> {
+pub fn tour_pages() -> Vec<PathBuf> {
     let mut pages = find_files("src/book", &[".md"]);
     pages.retain(|page| relative_path(page).starts_with("src/book/tour"));
     pages.sort();
