@@ -156,7 +156,7 @@ function updateLegendItem(item, { node, values }, chart) {
   const valueText = value === null ? "–" : chart.format(value);
 
   item.className = lineClassOf(node);
-  setText(item, `${nameOf(node)} ${valueText}`);
+  setText(item, `${nameOf(node)}: ${valueText}`);
 }
 
 /** Returns the age of the sample under the pointer, or of the nearest one if it is beside the plot. */

@@ -1,7 +1,7 @@
 // The buttons and colours that a node's page and the demo have in common. See also theme.css.
 
-/** The number of term colours in the style sheet, whose classes are `term0` to `term5`. */
-const TERM_COLOUR_COUNT = 6;
+/** The number of term colours in the style sheet, whose classes are `term0` to `term4`. */
+const TERM_COLOUR_COUNT = 5;
 
 /** Returns the CSS class that gives an element the colour of a Raft term. */
 function termClass(term) {
