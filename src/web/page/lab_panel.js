@@ -11,7 +11,7 @@ function availableLabs() {
   }
 
   const canCut = nodes.every(node => node.status.fault_injection);
-  return possibleLabs({ isRaft: isRaftMode(), nodeCount: nodes.length, canCut, canSignal: false });
+  return canCut ? possibleLabs({ isRaft: isRaftMode(), nodeCount: nodes.length }) : [];
 }
 
 /** Opens a lab at its first step. */

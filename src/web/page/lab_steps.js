@@ -1,7 +1,6 @@
-// The steps in which a node's page runs a lab of shared/labs.js. lab_panel.js displays them.
+// The steps of the labs in labs.js. lab_panel.js displays them.
 //
-// The demo has clients that write all the time. This page has none, so it surrounds the lab's fault
-// with writes: one before the cut, and one on each side of it.
+// Each lab surrounds its fault with writes: one before the cut, and one on each side of it.
 //
 // A lab is a list of steps. Every step has a `title`, and a `text` that says what to do and what to
 // predict. The other fields are optional:
@@ -13,7 +12,7 @@
 
 function createLabSteps(lab) {
   const target = chooseTarget(lab, nodes, findLeader());
-  return lab.targetsLeader ? isolatedLeaderSteps(target) : partitionSteps(target);
+  return lab.targetsLeader ? failoverSteps(target) : conflictSteps(target);
 }
 
 /** The step that asks the lab's question, and injects its fault. */
@@ -61,8 +60,8 @@ function allNodesHave(value) {
   return nodes.every(node => hasValue(node, value));
 }
 
-/** The partition lab cuts all links of `isolatedNode`. `connectedNode` stays with the other nodes. */
-function partitionSteps(isolatedNode) {
+/** The conflict lab cuts all links of `isolatedNode`. `connectedNode` stays with the other nodes. */
+function conflictSteps(isolatedNode) {
   const connectedNode = findLeader() ?? nodes.find(node => node !== isolatedNode);
 
   const connected = nameOf(connectedNode);
@@ -75,16 +74,16 @@ function partitionSteps(isolatedNode) {
       run: () => writeAndShow(connectedNode, "colour", "green"),
       isComplete: () => allNodesHave("green"),
     },
-    faultStep(PARTITION_LAB, isolatedNode, "The network is partitioned"),
+    faultStep(CONFLICT_LAB, isolatedNode, "The network is partitioned"),
   ];
 
   const remainingSteps = isRaftMode()
-    ? raftPartitionSteps(connectedNode, isolatedNode)
-    : eventualPartitionSteps(connectedNode, isolatedNode);
+    ? raftConflictSteps(connectedNode, isolatedNode)
+    : eventualConflictSteps(connectedNode, isolatedNode);
   return [...firstSteps, ...remainingSteps];
 }
 
-function raftPartitionSteps(connectedNode, isolatedNode) {
+function raftConflictSteps(connectedNode, isolatedNode) {
   const connected = nameOf(connectedNode);
   const isolated = nameOf(isolatedNode);
 
@@ -119,7 +118,7 @@ function raftPartitionSteps(connectedNode, isolatedNode) {
   ];
 }
 
-function eventualPartitionSteps(connectedNode, isolatedNode) {
+function eventualConflictSteps(connectedNode, isolatedNode) {
   const connected = nameOf(connectedNode);
   const isolated = nameOf(isolatedNode);
 
@@ -154,7 +153,7 @@ function eventualPartitionSteps(connectedNode, isolatedNode) {
   ];
 }
 
-function isolatedLeaderSteps(oldLeaderNode) {
+function failoverSteps(oldLeaderNode) {
   const followerNode = nodes.find(node => node !== oldLeaderNode);
 
   const oldLeader = nameOf(oldLeaderNode);
@@ -171,7 +170,7 @@ function isolatedLeaderSteps(oldLeaderNode) {
       run: () => writeAndShow(followerNode, "name", "Dylan"),
       isComplete: () => allNodesHave("Dylan"),
     },
-    faultStep(ISOLATED_LEADER_LAB, oldLeaderNode, "The leader is cut off"),
+    faultStep(FAILOVER_LAB, oldLeaderNode, "The leader is cut off"),
     {
       title: "The election",
       text: `The cut is silent, so all nodes must wait for a timeout. Predict: how does ${oldLeader} notice?`,

@@ -8,7 +8,7 @@
 // A button that cuts a link does not redraw the link. It sends a request and then polls, so the page
 // shows what the nodes report rather than what it expects of them.
 //
-//   shared/                               helpers, buttons and labs, which the demo's page uses too
+//   shared/                               helpers and buttons, which the demo's page uses too
 //   format.js                             numbers, sizes and untrusted text
 //   nodes.js, links.js                    the model, and the polling that updates it
 //   summary.js                            the header and the alerts
@@ -16,7 +16,7 @@
 //   events.js, metrics.js, charts.js      the nodes' logs and statistics
 //   key_list.js, selection.js, editor.js  browsing and editing keys
 //   inspector.js                          one key on every node
-//   lab_steps.js, lab_panel.js            guided experiments
+//   labs.js, lab_steps.js, lab_panel.js   guided experiments
 //
 // There is no framework and no build step. The server concatenates the files into one script, with this
 // file last. They share one global scope, so every top-level name must be unique across the files.

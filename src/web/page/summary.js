@@ -73,7 +73,7 @@ function describeCluster() {
 function describeReachability() {
   const cutOffNames = nodes.filter(isIsolated).map(nameOf);
   if (cutOffNames.length > 0) {
-    return `${describeCutOff(cutOffNames)}.`;
+    return `${formatList(cutOffNames)} ${cutOffNames.length === 1 ? "is" : "are"} cut off.`;
   }
   if (isAnyLinkCut()) {
     return "Some nodes cannot reach each other.";

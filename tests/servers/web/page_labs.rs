@@ -13,17 +13,17 @@ const VALUES: &str = "nodes.map(node => node.record ? shortValue(node.record) : 
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_partition_lab_shows_which_write_is_lost() {
+fn the_conflict_lab_shows_which_write_is_lost() {
     let Some(browser) = Browser::start() else { return };
     let servers = start_in_memory::<3>(&[FAULT_INJECTION]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes are reachable. Every node accepts writes.");
 
-    browser.click("#partition-lab");
+    browser.click("#conflict-lab");
     browser.wait_until("byId('lab-next').disabled");
-    do_step(&browser, "Partition lab, step 1 of 5", "One value everywhere");
-    do_step(&browser, "Partition lab, step 2 of 5", "The network is partitioned");
-    do_step(&browser, "Partition lab, step 3 of 5", "Two conflicting writes");
+    do_step(&browser, "Conflict lab, step 1 of 5", "One value everywhere");
+    do_step(&browser, "Conflict lab, step 2 of 5", "The network is partitioned");
+    do_step(&browser, "Conflict lab, step 3 of 5", "Two conflicting writes");
     assert_eq!(browser.eval(VALUES), json!(["red", "red", "blue"]));
     browser.wait_for_text("#agreement", "The nodes disagree: 2 versions.");
 
@@ -34,7 +34,7 @@ fn the_partition_lab_shows_which_write_is_lost() {
             wait_for_peer_state(isolated, server.port, "connecting");
         }
     }
-    do_step(&browser, "Partition lab, step 4 of 5", "The links are healed");
+    do_step(&browser, "Conflict lab, step 4 of 5", "The links are healed");
     let verdict = "All 3 nodes agree. “blue” won over “red”: the last write wins.";
     browser.wait_for_text("#agreement", verdict);
     browser.wait_until("byId('events').textContent.includes(' has caught up (records sent: 1)')");
@@ -48,32 +48,32 @@ fn the_partition_lab_shows_which_write_is_lost() {
     assert!(origin.ends_with(writer.as_str().unwrap()), "{origin}");
 
     browser.click("#lab-close");
-    assert_eq!(browser.text("#labs"), "Partition lab", "the other labs need Raft");
+    assert_eq!(browser.text("#labs"), "Conflict lab", "the other labs need Raft");
     assert!(browser.console_errors().is_empty());
 }
 
 /// If the follower forwarded the write into the silent link, it might take effect after the heal.
 #[test]
 #[ignore = "drives a browser"]
-fn the_partition_lab_loses_no_write_in_raft_mode() {
+fn the_conflict_lab_loses_no_write_in_raft_mode() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     browser.open(cluster[cluster.leader()].port);
-    browser.wait_for_text("#partition-lab", "Partition lab");
+    browser.wait_for_text("#conflict-lab", "Conflict lab");
 
-    browser.click("#partition-lab");
-    do_step(&browser, "Partition lab, step 1 of 5", "One value everywhere");
-    do_step(&browser, "Partition lab, step 2 of 5", "The network is partitioned");
-    let said = do_step(&browser, "Partition lab, step 3 of 5", "A write on each side");
+    browser.click("#conflict-lab");
+    do_step(&browser, "Conflict lab, step 1 of 5", "One value everywhere");
+    do_step(&browser, "Conflict lab, step 2 of 5", "The network is partitioned");
+    let said = do_step(&browser, "Conflict lab, step 3 of 5", "A write on each side");
     assert_like(said, "OK from …(not stored)");
 
-    do_step(&browser, "Partition lab, step 4 of 5", "The links are healed");
+    do_step(&browser, "Conflict lab, step 4 of 5", "The links are healed");
     assert_eq!(browser.eval(VALUES), json!(["red", "red", "red"]));
 }
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_isolated_leader_lab_shows_a_new_leader_and_the_minority_refusing() {
+fn the_failover_lab_shows_a_new_leader_and_the_minority_refusing() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     let old = cluster.leader();
@@ -83,14 +83,14 @@ fn the_isolated_leader_lab_shows_a_new_leader_and_the_minority_refusing() {
         .wait_for_text("#summary", &format!("3 of 3 nodes are reachable. {name} is the leader."));
     browser.wait_for_text(".node.leader b", &name);
 
-    browser.click("#isolated-leader-lab");
-    do_step(&browser, "Isolated leader lab, step 1 of 5", "The leader replicates a write");
-    do_step(&browser, "Isolated leader lab, step 2 of 5", "The leader is cut off");
-    do_step(&browser, "Isolated leader lab, step 3 of 5", "The election");
-    let said = do_step(&browser, "Isolated leader lab, step 4 of 5", "The majority continues");
+    browser.click("#failover-lab");
+    do_step(&browser, "Failover lab, step 1 of 5", "The leader replicates a write");
+    do_step(&browser, "Failover lab, step 2 of 5", "The leader is cut off");
+    do_step(&browser, "Failover lab, step 3 of 5", "The election");
+    let said = do_step(&browser, "Failover lab, step 4 of 5", "The majority continues");
     assert_like(said, "OK from …(not stored)");
 
-    browser.wait_for_text("#lab-progress", "Isolated leader lab, step 5 of 5");
+    browser.wait_for_text("#lab-progress", "Failover lab, step 5 of 5");
     browser.click("#lab-run");
     browser.wait_for_text("#lab-title", "✓ The old leader returns");
     assert_eq!(browser.eval(VALUES), json!(["Ada", "Ada", "Ada"]));
@@ -100,7 +100,7 @@ fn the_isolated_leader_lab_shows_a_new_leader_and_the_minority_refusing() {
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_isolated_leader_lab_waits_while_there_is_no_leader() {
+fn the_failover_lab_waits_while_there_is_no_leader() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     browser.open(cluster[cluster.leader()].port);
@@ -108,7 +108,7 @@ fn the_isolated_leader_lab_waits_while_there_is_no_leader() {
 
     // Make the page's model look as it does during an election.
     let write_during_an_election = "
-        const step = createLabSteps(ISOLATED_LEADER_LAB).find(step => step.button === 'Store both');
+        const step = createLabSteps(FAILOVER_LAB).find(step => step.button === 'Store both');
         for (const node of reachableNodes()) {
           node.status.raft_role = 'candidate';
         }

@@ -3,7 +3,8 @@
 //! An election takes eight seconds. Was that a timeout, or was there no majority? To tell, the page
 //! must know what was broken at every moment. So each change becomes an event, which also lists all
 //! faults that exist after it. That includes the changes that the page has not asked for: a restart
-//! from the terminal, or a cut from a node's own page.
+//! from the terminal, or a cut from a node's own page. The event has the number of lost writes so
+//! far too, from which the page works out what a fault has cost.
 //!
 //! # Invariants
 //!
@@ -114,6 +115,7 @@ impl Demo {
             ("peer_port", json::or_null(peer.map(|peer| peer.to_string()))),
             ("stopped", json::array(faults.stopped.keys().map(u16::to_string))),
             ("cuts", faults.cuts_json()),
+            ("lost", self.workload.count_lost().to_string()),
         ];
         self.watcher.record(at, port, kind, &fields);
     }

@@ -33,8 +33,9 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client waits for a Raft node. By default, the node gives up after three seconds.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long a single write waits for the attempts before it to end.
-const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a single write waits for the attempts before it to end. During a partition, they end
+/// only when they time out.
+const SETTLE_TIMEOUT: Duration = RAFT_TIMEOUT.saturating_mul(2);
 
 /// How long a client waits in eventual mode, where all the others are waiting for their turn.
 const EVENTUAL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -64,7 +65,7 @@ enum AttemptOutcome {
 /// The state of the clients.
 pub(super) struct Workload {
     counter_key: String,
-    /// Whether the viewer has stopped the load. The audits continue.
+    /// Whether the load is stopped. The audits continue.
     pub(super) is_paused: AtomicBool,
     tally: Mutex<CounterTally>,
 }
@@ -96,7 +97,15 @@ impl Workload {
             Some(_) => format!("counter-{:08x}", demo_id as u32),
             None => "counter".to_string(),
         };
-        Workload { counter_key, is_paused: AtomicBool::new(false), tally: Mutex::default() }
+
+        // Raft mode has an introduction, in which the viewer sends the first write.
+        let is_paused = AtomicBool::new(configuration.raft.is_on);
+        Workload { counter_key, is_paused, tally: Mutex::default() }
+    }
+
+    /// Returns how many acknowledged increments the last audit has found to be lost.
+    pub(super) fn count_lost(&self) -> usize {
+        lock(&self.tally).last_audit.as_ref().map_or(0, |audit| audit.lost)
     }
 
     /// Returns the key that holds the receipt of `attempt`.

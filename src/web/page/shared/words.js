@@ -15,11 +15,6 @@ function formatList(items) {
   return new Intl.ListFormat("en-GB").format(items.map(String));
 }
 
-/** Names the nodes that have lost all their links: "8080 is cut off". */
-function describeCutOff(names) {
-  return `${formatList(names)} ${names.length === 1 ? "is" : "are"} cut off`;
-}
-
 function capitalize(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }

@@ -2,13 +2,19 @@
 //!
 //! - The supervisor causes and records faults, counts lost writes correctly, obeys only its own
 //!   page, and leaves nothing behind: this file.
-//! - The page's buttons work, and its tour and labs explain what has really happened: `page.rs`.
+//! - The page's buttons work, and it explains what has really happened: `page.rs`.
+//! - The introduction starts still, and each lab shows and grades its outcome: `lessons.rs`.
+//! - A replay shows the past on the nodes' cards, and gives way to the present: `replay.rs`.
+//! - Nothing overlaps, with a wide font, long numbers or a narrow screen: `layout.rs`.
 //! - The page stays true whatever its user clicks: `random_actions.rs`.
 //!
 //! `running_demo.rs` starts the demo, and talks to its supervisor.
 
+mod layout;
+mod lessons;
 mod page;
 mod random_actions;
+mod replay;
 mod running_demo;
 
 use std::fs;
@@ -26,8 +32,9 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
 
     let demo = RunningDemo::start("");
     assert!(demo.greeting.len() <= GREETING_LINES_MAX, "{:?}", demo.greeting);
-    assert_only_its_own_page_controls_its_own_nodes(&demo);
+    assert_eq!(demo.state()["counter"]["is_paused"], true);
     demo.wait_for_more_increments();
+    assert_only_its_own_page_controls_its_own_nodes(&demo);
 
     let old_leader = demo.leader();
     demo.post(&format!("/nodes/{old_leader}/kill"));
@@ -156,9 +163,12 @@ fn the_page_needs_the_password_of_the_nodes_in_ci() {
     http::check(demo.page_port, &format!("POST /nodes/{}/kill -> 401", demo.ports[0]));
 
     // This is `default:secret`.
-    let request = "GET /state.json | Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=";
+    let credentials = "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=";
+    http::check(demo.page_port, &format!("POST /clients/resume | {credentials} -> 204"));
+
+    let request = format!("GET /state.json | {credentials}");
     wait_until("the supervisor polls the nodes and increments the counter", || {
-        let state = http::request(&mut RawConnection::connect(demo.page_port), request).json();
+        let state = http::request(&mut RawConnection::connect(demo.page_port), &request).json();
         state["nodes"][0]["process"] == "running" && state["counter"]["value"].as_u64() > Some(0)
     });
 }

@@ -7,11 +7,10 @@ use serde_json::json;
 
 use super::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::browser::Browser;
-use crate::common::{RawConnection, assert_has, http, run_client, wait_for_text, wait_until};
+use crate::common::{assert_has, run_client, wait_for_text, wait_until};
 
-const LAPTOP_WIDTH: u32 = 1280;
-const LAPTOP_HEIGHT: u32 = 800;
-const PHONE_WIDTH: u32 = 390;
+pub const LAPTOP_WIDTH: u32 = 1280;
+pub const LAPTOP_HEIGHT: u32 = 800;
 
 /// Whether the three logs that the page draws end with committed entries, and have the same entry
 /// wherever they have committed the same index.
@@ -43,39 +42,15 @@ fn every_node_is_killed_and_restarted_from_the_page() {
     }
 
     assert_eq!(demo.audit(), 0);
-    browser.wait_for_text("#verdict.good #lost", "0 acknowledged writes lost");
+    browser.wait_for_text("#losses.good #lost", "0 acknowledged writes lost");
 
     // The replay is of the election that the current leader has won.
-    let winner = format!("{} won term", demo.leader());
-    browser.wait_until(&format!("byId('replay-summary').textContent.startsWith('{winner}')"));
+    browser.click("#open-replay");
+    wait_for_part(&browser, "#replay-title", &format!("How {} won term", demo.leader()));
     let diagram = browser.text("#steps");
-    for label in ["pre-vote?", "yes", "candidate, t", "leader, t", "append", "commits"] {
+    for label in ["pre-vote?", "yes", "candidate", "leads term", "append", "commits"] {
         assert!(diagram.contains(label), "no {label} in {diagram}");
     }
-    assert_eq!(browser.console_errors(), [""; 0]);
-}
-
-#[test]
-#[ignore = "drives a browser"]
-fn the_isolated_leader_lab_shows_uncommitted_entries_and_their_replacement() {
-    let Some((browser, demo)) = open_demo_page("") else { return };
-    wait_for_more_increments_on_the_page(&browser);
-    let log = format!("#node-{} .log", demo.leader());
-
-    browser.click("#isolated-leader-lab");
-    browser.wait_for_text("#guide-action", "Cut off the leader");
-    browser.click("#guide-action");
-    wait_for_part(&browser, "#guide-text", "heard no heartbeat");
-    wait_for_part(&browser, "#guide-text", "reach nobody");
-    browser.wait_until(&format!("document.querySelector('{log} .entry:not(.committed)') !== null"));
-    assert_fits_without_scrolling(&browser);
-
-    browser.click("#guide-action");
-    browser.wait_until(&format!("document.querySelector('{log} del:not(:empty)') !== null"));
-    browser.wait_until("byId('guide-text').textContent.includes(' dropped ')");
-
-    browser.set_viewport(PHONE_WIDTH, LAPTOP_HEIGHT);
-    browser.wait_until("document.documentElement.scrollWidth <= window.innerWidth");
     assert_eq!(browser.console_errors(), [""; 0]);
 }
 
@@ -114,7 +89,11 @@ fn an_election_that_had_to_wait_for_a_majority_says_so() {
     let follower = demo.ports.into_iter().find(|port| *port != leader).unwrap();
 
     browser.click(&format!("[aria-label='Cut off {follower}']"));
-    wait_for_part(&browser, "#guide-text", &format!("The pre-votes of {follower} reach nobody"));
+    wait_for_part(
+        &browser,
+        "#guide-text",
+        &format!("{follower} asks for votes, but reaches nobody"),
+    );
     browser.click(&format!("[aria-label='Kill {leader}']"));
     wait_for_part(&browser, "#guide-title", "No majority for");
     browser.click(&format!("[aria-label='Heal {follower}']"));
@@ -122,60 +101,6 @@ fn an_election_that_had_to_wait_for_a_majority_says_so() {
     let explanation = wait_for_part(&browser, "#guide-text", "There was no majority for");
     assert_has(&explanation, &format!("until you healed the link between {follower}"));
     assert!(!explanation.contains("timer"), "{explanation}");
-}
-
-#[test]
-#[ignore = "drives a browser"]
-fn the_tour_follows_one_write_and_leads_to_the_first_lab() {
-    let Some((browser, _demo)) = open_demo_page("") else { return };
-    assert_eq!(browser.text("#replay-title"), "No election yet");
-
-    for title in ["one leader", "The log", "A majority commits"] {
-        wait_for_part(&browser, "#guide-title", title);
-        assert_fits_without_scrolling(&browser);
-        browser.press_enter("#guide-action");
-    }
-
-    browser.click("#pause-clients");
-    browser.wait_for_text("#pause-clients", "Resume clients");
-    browser.wait_for_text("#waiting", "0");
-    browser.click("#send-write");
-    wait_for_part(&browser, "#replay-summary", "Acknowledged");
-    wait_until("all nodes have saved and committed it", || {
-        let diagram = browser.text("#steps");
-        diagram.matches("on disk").count() == 3 && diagram.matches("commits").count() == 3
-    });
-
-    // The reply must not precede the commit, nor the commit a follower's confirmation.
-    let diagram = browser.text("#steps");
-    let labels = ["INCR", "adds #", "append #", "ok", "commits", "reply"];
-    let positions = labels.map(|label| diagram.find(label).expect(label));
-    assert!(positions.is_sorted(), "{diagram}");
-
-    browser.click("#guide-action");
-    browser.wait_for_text("#guide-action", "Kill the leader");
-    wait_for_more_increments_on_the_page(&browser);
-    assert_eq!(browser.console_errors(), [""; 0]);
-}
-
-#[test]
-#[ignore = "drives a browser"]
-fn a_write_to_an_isolated_leader_is_followed_past_the_election() {
-    let Some((browser, demo)) = open_demo_page("") else { return };
-    let leader = demo.leader();
-    demo.post("/clients/pause");
-    browser.wait_for_text("#pause-clients", "Resume clients");
-    browser.wait_for_text("#waiting", "0");
-
-    demo.change_links(leader, "cut");
-    wait_until("the cuts have reached the leader", || {
-        let status = http::request(&mut RawConnection::connect(leader), "GET /status.json").json();
-        status["cut_peers"].as_array().is_some_and(|peers| peers.len() == 2)
-    });
-    browser.run(&format!("sendOneWrite({leader})"));
-
-    wait_for_part(&browser, "#guide-title", "took over");
-    browser.wait_until("/^(Outcome unknown|Not stored)/.test(byId('replay-summary').textContent)");
 }
 
 #[test]
@@ -214,29 +139,38 @@ fn the_page_of_a_node_that_is_cut_off_agrees_with_the_demo_and_links_back() {
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_eventual_demo_says_which_side_won() {
+fn the_eventual_demo_accounts_for_every_lost_increment_whichever_links_are_cut() {
     let Some((browser, demo)) = open_demo_page("--eventual") else { return };
-    let [first, second, isolated] = demo.ports;
-    browser.wait_for_text("#guide-action", &format!("Cut off {isolated}"));
-    browser.click("#guide-action");
-    wait_until("both sides have written", || demo.counter("lost") >= INCREMENTS_AWAITED);
+    let [first, second, third] = demo.ports;
+    let cases = [
+        (format!("Cut off {third}"), "only one of".to_string()),
+        (format!("Cut the link between {first} and {second}"), format!("by way of {third}")),
+    ];
 
-    // Once the clients have stopped, the last acknowledged write decides.
-    demo.post("/clients/pause");
-    demo.audit();
-    let counter = demo.state()["counter"].take();
-    let attempts = counter["recent"].as_array().unwrap();
-    let last_write = attempts.iter().rfind(|attempt| attempt["outcome"] == "acknowledged").unwrap();
-    let winners = if last_write["port"] == isolated {
-        isolated.to_string()
-    } else {
-        format!("{first} and {second}")
-    };
-    browser.click("#guide-action");
+    for (button, outlook) in cases {
+        demo.post("/clients/pause");
+        let lost_before = demo.audit();
+        browser.click(&format!("[aria-label='{button}']"));
+        wait_for_part(&browser, "#guide-title", " cut");
+        demo.post("/clients/resume");
+        wait_until("increments are lost", || demo.counter("lost") > lost_before);
 
-    browser.wait_for_text("#guide-title", &format!("The writes of {winners} won"));
-    assert_has(browser.text("#guide-text"), "second.md");
-    assert_fits_without_scrolling(&browser);
+        wait_for_part(&browser, "#guide-text", &outlook);
+
+        demo.post("/clients/pause");
+        press_guide_button(&browser, "Heal");
+        wait_until("the copies agree", || {
+            let copies = demo.state()["counter"]["copies"].take();
+            let included = |node: usize| &copies[node]["included"];
+            included(0) == included(1) && included(1) == included(2)
+        });
+        wait_until("the page states the whole loss", || {
+            let title = format!("That cost {} acknowledged", demo.audit() - lost_before);
+            browser.text("#guide-title").starts_with(&title)
+        });
+        assert_has(browser.text("#guide-text"), "the last write wins");
+        assert_fits_without_scrolling(&browser);
+    }
 }
 
 #[test]
@@ -277,38 +211,65 @@ fn a_stored_value_appears_in_the_logs_as_text() {
     assert_eq!(browser.eval("document.querySelectorAll('u').length"), 0);
 }
 
-/// Starts a demo with these options, opens its page, and waits until that shows all three nodes.
+/// Starts a demo with these options, and opens its page with the clients running.
 pub fn open_demo_page(options: &str) -> Option<(Browser, RunningDemo)> {
     let browser = Browser::start()?;
     let demo = RunningDemo::start(options);
+    load_page(&browser, &demo);
 
+    if demo.state()["mode"] == "raft" {
+        browser.click("#skip-introduction");
+        browser.wait_for_text("#load", "The clients are writing.");
+    }
+    Some((browser, demo))
+}
+
+/// Opens the demo's page as a new viewer does, and waits until it shows all three nodes.
+pub fn load_page(browser: &Browser, demo: &RunningDemo) {
     // Without a graphics card, animations would take the processors away from the nodes.
-    let features = json!([{ "name": "prefers-reduced-motion", "value": "reduce" }]);
-    let command =
-        json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
-    browser.call("POST", "/goog/cdp/execute", &command);
+    emulate_motion_preference(browser, "reduce");
 
     browser.open(demo.page_port);
     browser.set_viewport(LAPTOP_WIDTH, LAPTOP_HEIGHT);
     browser.wait_until("document.querySelectorAll('.node:not(.silent)').length === 3");
-    Some((browser, demo))
+}
+
+pub fn emulate_motion_preference(browser: &Browser, preference: &str) {
+    let features = json!([{ "name": "prefers-reduced-motion", "value": preference }]);
+    let command =
+        json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
+    browser.call("POST", "/goog/cdp/execute", &command);
+}
+
+/// Waits until the guide's main button is available and begins with `label`, and presses it.
+#[track_caller]
+pub fn press_guide_button(browser: &Browser, label: &str) {
+    wait_until(&format!("the guide offers {label:?}"), || {
+        browser.run(&format!(
+            "const button = byId('guide-action');
+             const isOffered = button.textContent.startsWith({label:?})
+                 && button.ariaDisabled === 'false';
+             if (isOffered) {{ button.click(); }}
+             return isOffered;"
+        )) == true
+    });
 }
 
 /// Waits until the page shows further acknowledged increments.
-fn wait_for_more_increments_on_the_page(browser: &Browser) {
-    let shown = "Number(byId('acknowledged').textContent)";
+pub fn wait_for_more_increments_on_the_page(browser: &Browser) {
+    let shown = "Number(byId('acknowledged').textContent.replaceAll(',', ''))";
     let before = browser.eval(shown);
     browser.wait_until(&format!("{shown} >= {before} + {INCREMENTS_AWAITED}"));
 }
 
 /// Waits until the first element that matches `selector` contains `part`, and returns its text.
 #[track_caller]
-fn wait_for_part(browser: &Browser, selector: &str, part: &str) -> String {
+pub fn wait_for_part(browser: &Browser, selector: &str, part: &str) -> String {
     wait_for_text(part, || browser.text(selector))
 }
 
 #[track_caller]
-fn assert_fits_without_scrolling(browser: &Browser) {
+pub fn assert_fits_without_scrolling(browser: &Browser) {
     let height = browser.eval("document.body.scrollHeight").as_u64().unwrap();
     assert!(height <= u64::from(LAPTOP_HEIGHT), "the page is {height} pixels high");
 }

@@ -30,7 +30,7 @@ const WATCH_ROWS: &str = r"
     window.drawnRows = () => [...document.querySelectorAll('.node')].map(row => ({
         isLeader: row.dataset.role === 'leader',
         term: row.querySelector('.term').textContent,
-        isLastSeen: row.querySelector('.last-seen').textContent !== '',
+        isLastSeen: row.querySelector('.caption').textContent !== '',
         entries: [...row.querySelectorAll('.entry')].map(cell => cell.title.split(':')[0]),
     }));
     window.violations = [];
@@ -312,8 +312,9 @@ fn is_election_explained_truly(title: &str, text: &str, model: &FaultModel) -> b
 
 fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) -> bool {
     for port in model.ports {
-        if title.contains(&format!("{port} is down")) != model.killed.contains(&port)
-            || title.contains(&format!("{port} is paused")) != model.paused.contains(&port)
+        let state = stated_fault(title, port);
+        if (state == Some("down")) != model.killed.contains(&port)
+            || (state == Some("paused")) != model.paused.contains(&port)
         {
             return false;
         }
@@ -329,6 +330,13 @@ fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) 
             || text.contains(&format!("{port} reaches both"));
         is_named && model.is_running_leader(port)
     })
+}
+
+/// Returns the word that a title such as "8080 and 8081 are down" has for the node on `port`.
+fn stated_fault(title: &str, port: u16) -> Option<&str> {
+    let (_, rest) = title.split_once(&port.to_string())?;
+    let mut words = rest.split([' ', ',']).skip_while(|word| !["is", "are"].contains(word));
+    words.nth(1)
 }
 
 /// Repeats `check` on new snapshots until it succeeds, or fails with its last complaint.

@@ -77,7 +77,9 @@ impl RunningDemo {
         self.state()["counter"][field].as_u64().unwrap_or(0)
     }
 
+    /// Starts the clients if they are paused, as they are at first in Raft mode.
     pub fn wait_for_more_increments(&self) {
+        self.post("/clients/resume");
         let target = self.counter("acknowledged") + INCREMENTS_AWAITED;
         wait_until("increments are acknowledged", || self.counter("acknowledged") >= target);
     }

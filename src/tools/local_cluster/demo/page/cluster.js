@@ -4,7 +4,10 @@
 // "running", "paused", "killed" or "stopped". `report` and `raft` are what the node itself said last,
 // so they are out of date unless it is running.
 
-const REQUEST_TIMEOUT_MS = 6000;
+const POLL_TIMEOUT_MS = 6000;
+
+/** The slowest action is a single write, which waits for the earlier ones to time out, and then may too. */
+const ACTION_TIMEOUT_MS = 20_000;
 
 /** A running node whose last report is older than this is shown as not responding. */
 const REPORT_AGE_MAX_MS = 2500;
@@ -23,7 +26,7 @@ let lastEventNumber = 0;
 
 async function sendRequest(path, method) {
   // `location.origin` leaves out a password in the page's URL, which `fetch` would reject.
-  const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  const signal = AbortSignal.timeout(method === "GET" ? POLL_TIMEOUT_MS : ACTION_TIMEOUT_MS);
   const response = await fetch(location.origin + path, { method, signal });
   if (!response.ok) {
     throw new Error((await response.text()).trim());
@@ -49,24 +52,33 @@ async function pollCluster() {
   events = events.sort((a, b) => a.at_us - b.at_us).slice(-EVENTS_MAX);
 }
 
-/** Sends one of the user's actions to the supervisor, and shows the error if it fails. */
+/** Sends one of the user's actions to the supervisor. If it fails, shows the error and returns false. */
 async function act(path) {
   try {
     await sendRequest(path, "POST");
     setText(byId("alert"), "");
+    return true;
   } catch (error) {
     setText(byId("alert"), `That did not work: ${error.message}`);
+    return false;
   }
+}
+
+/** Injects or repairs a fault. Its effect is in the present, so that is what the page shows. */
+function changeFaults(path) {
+  returnToPresent();
+  scrollToResult();
+  return act(path);
 }
 
 /** `action` is "kill", "restart", "pause" or "resume". */
 function actOnNode(port, action) {
-  return act(`/nodes/${port}/${action}`);
+  return changeFaults(`/nodes/${port}/${action}`);
 }
 
 /** `action` is "cut" or "heal". */
 function actOnLink(port, otherPort, action) {
-  return act(`/links/${port}/${otherPort}/${action}`);
+  return changeFaults(`/links/${port}/${otherPort}/${action}`);
 }
 
 function actOnAllLinks(port, action) {
@@ -113,16 +125,22 @@ function findLeader() {
   return claimants.sort((a, b) => b.raft.term - a.raft.term)[0];
 }
 
+/** The space before the unit is one at which no line is broken. */
 function formatDuration(micros) {
   if (micros >= 1_000_000) {
-    return `${(micros / 1_000_000).toFixed(1)} s`;
+    return `${(micros / 1_000_000).toFixed(1)}\u00a0s`;
   }
-  return `${(micros / 1000).toFixed(micros < 10_000 ? 1 : 0)} ms`;
+  return `${(micros / 1000).toFixed(micros < 10_000 ? 1 : 0)}\u00a0ms`;
 }
 
 /** Log indexes always have this mark, so that they cannot be mistaken for values of the counter. */
 function formatIndex(index) {
   return `#${index}`;
+}
+
+/** Formats a range of log indexes: "#7", or "#7 to #9". */
+function formatIndexes(first, last) {
+  return first === last ? formatIndex(first) : `${formatIndex(first)} to ${formatIndex(last)}`;
 }
 
 function formatEntries(count) {

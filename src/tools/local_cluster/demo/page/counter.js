@@ -4,6 +4,9 @@
 /** If the last audit is older than this, the page says that the number of losses is out of date. */
 const AUDIT_AGE_MAX_MS = 3000;
 
+/** When the viewer asked for a single write that has not been sent yet, or null. */
+let writeRequestedAtUs = null;
+
 function renderCounter() {
   const { counter } = cluster;
 
@@ -11,15 +14,19 @@ function renderCounter() {
     setText(byId(name), (counter[name] ?? 0).toLocaleString("en"));
   }
 
+  // These outcomes need no explaining until a fault has caused one.
+  const hasHadTrouble = hasFaults() || counter.unknown + counter.refused > 0;
+  byId("other-outcomes").hidden = !hasHadTrouble;
+
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;
   setText(byId("lost-count"), counter.lost?.toLocaleString("en") ?? "–");
   setText(byId("lost-label"), counter.lost === 1 ? "acknowledged write lost" : "acknowledged writes lost");
   setText(byId("audit"), describeAudit(counter, isCurrent));
 
-  const verdict = byId("verdict");
-  verdict.classList.toggle("bad", counter.lost > 0);
-  verdict.classList.toggle("good", counter.lost === 0 && isCurrent);
+  const losses = byId("losses");
+  losses.classList.toggle("bad", counter.lost > 0);
+  losses.classList.toggle("good", counter.lost === 0 && isCurrent);
 
   renderClientButtons();
   for (const node of cluster.nodes) {
@@ -30,21 +37,53 @@ function renderCounter() {
 
 function renderClientButtons() {
   const isPaused = cluster.counter.is_paused;
+  const isWriteWaiting = writeRequestedAtUs !== null;
+  setText(byId("load"), describeLoad());
+  byId("load").classList.toggle("paused", isPaused);
+
   const pauseButton = byId("pause-clients");
   setText(pauseButton, isPaused ? "Resume clients" : "Pause clients");
-  pauseButton.classList.toggle("repair", isPaused);
   setButtonAction(pauseButton, () => actOnClients(isPaused ? "resume" : "pause"));
 
-  // Without a leader, the write goes to any node, and the diagram shows how it fails.
+  // Without a leader, the write goes to any node, and the replay shows how it fails.
   const target = findLeader() ?? cluster.nodes.find(isResponding);
-  byId("send-write").setAttribute("aria-disabled", target === undefined);
+  byId("send-write").setAttribute("aria-disabled", target === undefined || isWriteWaiting);
   setButtonAction(byId("send-write"), target && (() => sendOneWrite(target.port)));
+}
+
+function describeLoad() {
+  const { is_paused: isPaused, waiting } = cluster.counter;
+  if (!isPaused) {
+    return "The clients are writing.";
+  }
+  if (writeRequestedAtUs !== null && waiting > 0) {
+    return `The clients are paused. Your write waits for ${formatCount(waiting, "earlier one")}.`;
+  }
+  return "The clients are paused.";
 }
 
 /** Other writes would blur the picture, so this pauses the clients if the user has not. */
 async function sendOneWrite(port) {
+  if (writeRequestedAtUs !== null) {
+    return;
+  }
+  writeRequestedAtUs = cluster.now_us;
+  scrollToResult();
+
   await actOnClients("pause");
-  await act(`/clients/write/${port}`);
+  const isSent = await act(`/clients/write/${port}`);
+  if (!isSent) {
+    writeRequestedAtUs = null;
+  }
+}
+
+/** Starts the replay of the viewer's write, as soon as the supervisor has sent it. */
+function replayRequestedWrite() {
+  const request = findLastWrite()?.request;
+  if (writeRequestedAtUs !== null && request?.at_us > writeRequestedAtUs) {
+    writeRequestedAtUs = null;
+    openReplay({ write: request });
+  }
 }
 
 function describeAudit(counter, isCurrent) {
@@ -82,5 +121,6 @@ function renderCopy({ port }) {
   const [count, note, bar] = byId(`node-${port}`).querySelector(".copy").children;
   setText(count, copy.count.toLocaleString("en"));
   setText(note, `its copy has ${copy.included} of ${acknowledged} acknowledged increments`);
+  bar.classList.toggle("incomplete", copy.included < acknowledged);
   bar.firstElementChild.style.width = `${acknowledged === 0 ? 100 : 100 * copy.included / acknowledged}%`;
 }

@@ -35,7 +35,7 @@ function drawDiagram({ lifelines, steps }, select) {
     appendElement(row, "text", { class: "time", x: TIME_MARGIN - 4 }, time);
 
     if ("toPort" in step) {
-      drawArrow(row, step, lifelineX(step.port), lifelineX(step.toPort));
+      drawArrow(row, step, lifelineX(step.port), lifelineX(step.toPort), width);
     } else {
       drawLabel(row, step.label, lifelineX(step.port), width);
     }
@@ -48,7 +48,7 @@ function formatStepTime(micros) {
   return seconds >= 1 && seconds < 10 ? `${seconds.toFixed(3)} s` : formatDuration(micros);
 }
 
-function drawArrow(row, { label, isLost }, fromX, toX) {
+function drawArrow(row, { label, isLost }, fromX, toX, diagramWidth) {
   const y = 6;
   const direction = Math.sign(toX - fromX);
 
@@ -59,18 +59,23 @@ function drawArrow(row, { label, isLost }, fromX, toX) {
   appendElement(row, "path", { class: isLost ? "lost" : "", d: `M${fromX} ${y}H${endX}` });
   appendElement(row, "path", { d: `M${endX} ${y}${tip}` });
 
-  const labelClass = `message ${direction > 0 ? "rightward" : "leftward"}`;
-  appendElement(row, "text", { class: labelClass, x: fromX + direction * 9, y: -3 }, label);
+  const text = appendElement(row, "text", { class: "label", y: -3 }, label);
+  const width = text.getComputedTextLength();
+  text.setAttribute("x", keepInside(fromX + direction * (9 + width / 2), width, diagramWidth));
 }
 
 function drawLabel(row, label, x, diagramWidth) {
   const box = appendElement(row, "rect", { class: "box", y: -9.5, height: 19, rx: 9.5 });
   const text = appendElement(row, "text", { class: "label" }, label);
 
-  // A label on the last lifeline may have to move left to stay inside the diagram.
   const width = text.getComputedTextLength() + 16;
-  const centre = Math.min(x, diagramWidth - width / 2 - 1);
+  const centre = keepInside(x, width, diagramWidth);
   text.setAttribute("x", centre);
   box.setAttribute("x", centre - width / 2);
   box.setAttribute("width", width);
+}
+
+/** Moves the centre of a label, if it would otherwise cover the times or leave the diagram. */
+function keepInside(centre, width, diagramWidth) {
+  return Math.max(TIME_MARGIN + width / 2, Math.min(centre, diagramWidth - width / 2 - 1));
 }

@@ -89,11 +89,12 @@ function electionDurationUs({ start, victory }) {
 
 /** Returns the title and the text that say what an election had to wait for. */
 function explainElection(election) {
-  const { victory, oldLeaderPort, cause } = election;
+  const { victory, oldLeaderPort, cause, outages } = election;
   const verb = victory.port === oldLeaderPort ? "was elected again" : "took over";
   const duration = formatDuration(electionDurationUs(election));
 
-  if (cause === undefined) {
+  // After an outage, the time since the fault says only how long the viewer has waited.
+  if (cause === undefined || outages.length > 0) {
     return { title: `${victory.port} won term ${victory.term}`, text: describeDelay(election) };
   }
   return {
@@ -116,7 +117,8 @@ function describeDelay({ victory, oldLeaderPort, start, campaigns, outages }) {
   }
 
   const attempts = campaigns.length > 1 ? `, at attempt ${campaigns.length}` : "";
-  return `${describeTrigger(campaigns[0], port, oldLeaderPort)} It won the vote for term ${term}${attempts}.`;
+  return `${describeTrigger(campaigns[0], port, oldLeaderPort)} A majority elected it for term ${term}`
+    + `${attempts}.`;
 }
 
 /** Says why the winner began its first campaign. */
@@ -131,6 +133,5 @@ function describeTrigger(campaign, port, oldLeaderPort) {
   if (campaign.silence_us === null) {
     return `${port} knew of no leader, so it asked for votes.`;
   }
-  return `${port} heard no heartbeat for ${formatDuration(campaign.silence_us)}, so its election timer `
-    + "ran out.";
+  return `${port} heard no more heartbeats, so its election timer ran out.`;
 }

@@ -6,37 +6,63 @@ function explainEventualCluster() {
     return explainDivergence();
   }
 
-  const injection = faultEvents().findLast(event => INJECTION_KINDS.includes(event.kind));
-  const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > injection?.at_us);
-  if (overwrites.length > 0) {
-    return explainWinner(overwrites);
-  }
-
   // The latest write may still be on its way, so the copies may differ by one.
   const counts = cluster.counter.copies.map(copy => copy.count);
   if (Math.max(...counts) - Math.min(...counts) > 1) {
     return { title: "The nodes are exchanging what they have missed", text: describeCopies() };
   }
+
+  const start = findStartOfLastFaults();
+  const lostCount = start === undefined ? 0 : cluster.counter.lost - start.lost;
+  if (lostCount > 0) {
+    return explainLosses(start, lostCount);
+  }
   return {
     title: "Nothing is broken",
-    text: "No node has had to give up a value of its own since the last fault. That takes a partition with "
-      + "writes on both sides.",
+    text: "No increment has been lost since the last fault. That takes a write to a node whose copy is out "
+      + "of date.",
   };
 }
 
+/** Returns the last fault that struck a whole cluster. Later ones have only added to it. */
+function findStartOfLastFaults() {
+  let start = undefined;
+  let wasWhole = true;
+
+  for (const event of faultEvents()) {
+    if (wasWhole) {
+      start = event;
+    }
+    wasWhole = event.stopped.length === 0 && event.cuts.length === 0;
+  }
+  return start;
+}
+
 function explainDivergence() {
-  const runningCount = cluster.nodes.filter(node => !isDownOrPaused(node)).length;
-  if (runningCount === 0) {
+  const running = cluster.nodes.filter(node => !isDownOrPaused(node)).map(node => node.port);
+  if (running.length === 0) {
     return { title: describeFaults(), text: "No node is running, so no write can be stored." };
   }
-
-  const outlook = cluster.cuts.length > 0
-    ? "Copies that cannot be exchanged drift apart, and only one of them will survive."
-    : "A node that returns gets what it has missed.";
   return {
     title: describeFaults(),
-    text: `Every running node acknowledges writes without asking the others. ${outlook} ${describeCopies()}`,
+    text: `Every running node acknowledges writes without asking the others. ${describeOutlook(running)} `
+      + describeCopies(),
   };
+}
+
+/** Says what the faults do to the copies of the nodes on the `running` ports. */
+function describeOutlook(running) {
+  const cut = cluster.cuts.find(ends => ends.every(port => running.includes(port)));
+  if (cut === undefined) {
+    return "A node that returns gets what it has missed.";
+  }
+
+  const relay = running.find(port => cut.every(end => port !== end && canTalk(port, end)));
+  if (relay === undefined) {
+    return "Copies that cannot be exchanged drift apart, and only one of them will survive.";
+  }
+  return `The writes of ${formatList(cut)} reach each other only late, by way of ${relay}. Whenever a node `
+    + "counts on from a copy that is out of date, increments are lost.";
 }
 
 function describeCopies() {
@@ -44,22 +70,20 @@ function describeCopies() {
   return `The counter is ${formatList(copies)}.`;
 }
 
-/** `overwrites` are the events at which a node's value gave way to one from another side of a partition. */
-function explainWinner(overwrites) {
-  const last = overwrites.at(-1);
-  const onSameBranch = overwrites.filter(event => event.branch === last.branch);
-  const losers = [...new Set(onSameBranch.map(event => event.port))].sort();
-  const winners = cluster.nodes.map(node => node.port).filter(port => !losers.includes(port));
-  const dropped = Math.max(...onSameBranch.map(event => event.dropped));
+/** The copies may have forked many times since the event `start`, so no one side need have won. */
+function explainLosses(start, lostCount) {
+  const title = `That cost ${formatCount(lostCount, "acknowledged increment")}`;
+  const rule = "Nodes counted on from copies that lacked each other's writes. When such copies meet, the "
+    + "last write wins, whatever its value.";
 
-  // The first of these events is the closest to the moment at which the two sides met.
-  const [first] = onSameBranch;
-  const { old_count: oldCount, new_count: newCount, writer_port: writer, later_by_us: laterByUs } = first;
-  return {
-    title: `The writes of ${formatList(winners.length > 0 ? winners : [writer])} won`,
-    text: `The last write wins, whatever its value. The ${newCount} that ${writer} stored was `
-      + `${formatDuration(laterByUs)} newer than the ${oldCount} on ${formatList(losers)}, and replaced it. `
-      + `That cost the losing side ${formatCount(dropped, "acknowledged increment")}. The second lesson `
-      + "builds this rule: src/book/second.md.",
-  };
+  const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > start.at_us);
+  const [largest] = overwrites.sort((a, b) => b.dropped - a.dropped);
+  if (largest === undefined) {
+    return { title, text: rule };
+  }
+
+  const { port, old_count: oldCount, new_count: newCount, writer_port: writer } = largest;
+  const example = `For example, the ${newCount} that ${writer} stored was `
+    + `${formatDuration(largest.later_by_us)} newer than the ${oldCount} on ${port}, and replaced it.`;
+  return { title, text: `${rule} ${example}` };
 }

@@ -58,23 +58,38 @@ function findOutages() {
   return outages;
 }
 
-/** Describes the current faults: "8080 is down and 8081 is cut off". */
+/** Describes the current faults: "8080 and 8081 are down and 8082 is cut off". */
 function describeFaults() {
-  const clauses = [];
-  for (const node of cluster.nodes.filter(isDownOrPaused)) {
-    clauses.push(`${node.port} is ${isDown(node) ? "down" : "paused"}`);
+  const portsByState = new Map();
+  for (const node of cluster.nodes) {
+    const state = describeFaultsOf(node);
+    if (state !== "") {
+      portsByState.set(state, [...portsByState.get(state) ?? [], node.port]);
+    }
   }
 
-  const cutOffPorts = cluster.nodes.map(node => node.port).filter(port => isCutOff(port));
-  if (cutOffPorts.length > 0) {
-    clauses.push(describeCutOff(cutOffPorts));
+  const clauses = [];
+  for (const [state, ports] of portsByState) {
+    clauses.push(`${formatList(ports)} ${ports.length === 1 ? "is" : "are"} ${state}`);
   }
   for (const cut of cluster.cuts) {
-    if (!cut.some(port => cutOffPorts.includes(port))) {
+    if (!cut.some(port => isCutOff(port))) {
       clauses.push(`the link between ${formatList(cut)} is cut`);
     }
   }
   return capitalize(formatList(clauses));
+}
+
+/** Describes what is wrong with one node, as in "down and cut off", or returns "". */
+function describeFaultsOf(node) {
+  const states = [];
+  if (isDownOrPaused(node)) {
+    states.push(isDown(node) ? "down" : "paused");
+  }
+  if (isCutOff(node.port)) {
+    states.push("cut off");
+  }
+  return formatList(states);
 }
 
 /** Describes a fault event as a clause: "you killed 8080". */

@@ -1,30 +1,12 @@
-// The logs of the nodes, one above the other, with each index in the same column.
+// The logs of the nodes, one above the other, with each index in the same column. See also columns.js.
 //
-// The columns normally follow the end of the longest log. A node that is down or cut off falls behind,
-// and its last entries would soon scroll away, although they are the interesting ones. So their columns
-// are *pinned*, and the indexes between them and the latest entries are left out:
-//
-//            #46  #47  #48  #49  ···  #97  #98  #99
-//   8080    [=40][=41](=42)(=43)                        cut off, with two uncommitted entries
-//   8081    [=40][=41][no ][=42] ··· [=90][=91][=92]
+// An entry shows its kind and its term, and its index is above it. What it stores is only in its tooltip:
+// the counter's value is always close to the index, and the two would be easy to confuse.
 
-/** The width of a column in pixels. The style sheet has the same number as `--column`. */
-const COLUMN_WIDTH = 40;
+/** A longer index does not fit above its column, and keeps only its last digits. */
+const INDEX_DIGITS_MAX = 5;
 
-/** A longer text in a cell gets a smaller font. */
-const CELL_CHARS_MAX = 4;
-
-/** Columns stay pinned for this long after their node has caught up, to show the repair. */
-const PIN_HOLD_MS = 6000;
-
-/** A node that has committed this many entries fewer than the longest log has counts as behind. */
-const LAG_MIN = 4;
-
-/** Stands in a list of columns for the indexes that are left out. */
-const GAP = "gap";
-
-/** The pinned indexes as `{ first, last, expiresAt }`, or null. */
-let pinnedRange = null;
+const ENTRY_LABELS = { "write": "write", "no-op": "no-op", "membership": "setup" };
 
 /**
  * The contents of entries, by index and term. A node describes only its latest entries, but two entries
@@ -32,23 +14,37 @@ let pinnedRange = null;
  */
 const knownEntries = new Map();
 
-function renderLogs() {
+function renderPresentLogs() {
   const nodes = cluster.nodes.filter(node => node.raft).map(node => ({ ...node, raft: currentLog(node) }));
   if (nodes.length === 0) {
     return;
   }
 
-  const columnCount = Math.max(6, Math.floor(byId("axis").clientWidth / COLUMN_WIDTH));
-  const columns = chooseColumns(nodes, columnCount);
-  rememberEntries(nodes, columns);
+  updatePin(nodes);
+  const columns = chooseColumns(nodes, byId("axis").clientWidth, introduction?.firstIndex ?? 1);
+  forgetEntriesOutside(columns);
+  renderLogs(nodes, columns, pin?.isFork ? pin : null);
+}
 
-  syncChildren(byId("axis"), columns.filter(index => index !== GAP), {
-    keyOf: index => index,
-    create: (parent, index) => appendElement(parent, "span", {}, formatIndex(shortenNumber(index))),
-    update: (label, index) => moveToColumn(label, columns.indexOf(index)),
+/** The past has only the entry of the write that is replayed, if any. */
+function renderPastLogs({ nodes }, entry) {
+  renderLogs(nodes, layOutColumns(entry === undefined ? [] : [entry.index]), null);
+}
+
+/** `fork` is the pin of a log that has forked, or null. */
+function renderLogs(nodes, columns, fork) {
+  for (const entry of nodes.flatMap(node => node.raft.entries)) {
+    const key = `${entry.index}/${entry.term}`;
+    knownEntries.set(key, { ...knownEntries.get(key), ...entry });
+  }
+
+  syncChildren(byId("axis"), columns.filter(column => !column.isGap), {
+    keyOf: ({ index }) => index,
+    create: (parent, { index }) => appendElement(parent, "span", {}, formatIndex(shortenIndex(index))),
+    update: moveToColumn,
   });
   for (const node of nodes) {
-    renderLog(node, columns);
+    renderLog(node, columns, fork);
   }
 }
 
@@ -81,48 +77,11 @@ function lastIndexOfTerm(log, term) {
   return position === 0 ? log.last_index : log.terms[position - 1].first_index - 1;
 }
 
-/** Returns the indexes to show, in order. At most one of the columns is `GAP`. */
-function chooseColumns(nodes, count) {
-  const end = Math.max(...nodes.map(node => node.raft.last_index));
-  updatePinnedRange(nodes, end, Math.floor(count / 2));
-
-  const start = Math.max(1, end - count + 1);
-  if (pinnedRange === null || pinnedRange.first >= start) {
-    return indexRange(start, start + count - 1);
-  }
-
-  const pinned = indexRange(pinnedRange.first, pinnedRange.last).slice(0, count - 2);
-  const latestCount = count - pinned.length - 1;
-  return [...pinned, GAP, ...indexRange(end - latestCount + 1, end)];
-}
-
-/** Pins the end of the log that is furthest behind, along with the entries just around it. */
-function updatePinnedRange(nodes, end, countMax) {
-  const logs = nodes.map(node => node.raft).sort((a, b) => a.commit_index - b.commit_index);
-  const { commit_index: commitIndex, last_index: lastIndex } = logs[0];
-
-  if (end - commitIndex >= LAG_MIN) {
-    const first = Math.max(1, Math.min(commitIndex, lastIndex - 2), lastIndex - countMax + 1);
-    const last = Math.min(lastIndex + 2, first + countMax - 1);
-    pinnedRange = { first, last, expiresAt: performance.now() + PIN_HOLD_MS };
-  } else if (pinnedRange !== null && performance.now() > pinnedRange.expiresAt) {
-    pinnedRange = null;
-  }
-}
-
-function indexRange(first, last) {
-  return Array.from({ length: last - first + 1 }, (_, offset) => first + offset);
-}
-
-/** Adds the entries that the nodes have described, and forgets those that are no longer shown. */
-function rememberEntries(nodes, columns) {
+function forgetEntriesOutside(columns) {
   for (const [key, entry] of knownEntries) {
-    if (!columns.includes(entry.index)) {
+    if (!columns.some(column => column.index === entry.index)) {
       knownEntries.delete(key);
     }
-  }
-  for (const entry of nodes.flatMap(node => node.raft.entries)) {
-    knownEntries.set(`${entry.index}/${entry.term}`, entry);
   }
 }
 
@@ -134,87 +93,70 @@ function termAt(raft, index) {
   return raft.terms.find(run => run.first_index <= index)?.term;
 }
 
-function renderLog({ port, raft }, columns) {
+function renderLog({ port, raft }, columns, fork) {
   const log = byId(`node-${port}`).querySelector(".log");
   const summary = `Log of ${port}: ${raft.last_index} entries, committed up to ${raft.commit_index}`;
   log.setAttribute("aria-label", summary);
 
-  const continuesAfterGap = columns.includes(GAP) && raft.last_index > pinnedRange.last;
-  const shown = columns.filter(index => index === GAP ? continuesAfterGap : termAt(raft, index));
-
+  const shown = columns.filter(({ index }) => termAt(raft, index) !== undefined);
   syncChildren(log, shown, {
-    keyOf: index => index,
+    keyOf: ({ index, isGap }) => isGap ? `gap ${index}` : index,
     create: createCell,
-    update: (cell, index) => {
-      moveToColumn(cell, columns.indexOf(index));
-      if (index !== GAP) {
-        updateCell(cell, index, raft);
+    update: (cell, column) => {
+      moveToColumn(cell, column);
+      if (!column.isGap) {
+        updateCell(cell, column.index, raft, fork?.port === port ? fork.log : raft);
+        cell.classList.toggle("last-shared", column.index === fork?.sharedIndex);
       }
     },
   });
 }
 
-function moveToColumn(element, column) {
-  element.style.translate = `${column * COLUMN_WIDTH}px`;
+function moveToColumn(element, { x }) {
+  element.style.translate = `${x}px`;
 }
 
-function createCell(parent, index) {
-  if (index === GAP) {
-    return appendElement(parent, "li", { class: "gap" }, "···");
+function createCell(parent, { isGap }) {
+  if (isGap) {
+    return appendElement(parent, "li", { class: "gap" }, "…");
   }
 
   const cell = appendElement(parent, "li");
   appendElement(cell, "b");
   appendElement(cell, "small");
-  appendElement(cell, "del");
+  appendElement(appendElement(cell, "del", {}, "dropped"), "small");
   return cell;
 }
 
-function updateCell(cell, index, raft) {
-  const [label, termLabel, replaced] = cell.children;
-  const term = termAt(raft, index);
-  const isCommitted = index <= raft.commit_index;
+/** Where `earlierLog` has a different entry, the node has dropped that one, and it is shown below. */
+function updateCell(cell, index, log, earlierLog) {
+  const [label, termLabel, dropped] = cell.children;
+  const term = termAt(log, index);
+  const isCommitted = index <= log.commit_index;
+  const entry = knownEntries.get(`${index}/${term}`);
 
-  // The node has reported a different entry at this index before. Keep that one visible, struck out.
-  const previousTerm = Number(cell.dataset.term ?? term);
-  if (previousTerm !== term) {
-    replaced.className = termClass(previousTerm);
-    setText(replaced, label.textContent || "?");
-  }
-  cell.dataset.term = term;
-  cell.dataset.index = formatIndex(shortenNumber(index));
-
-  const { text, description } = describeEntry(knownEntries.get(`${index}/${term}`));
+  const state = isCommitted ? "committed" : "not committed";
   cell.className = `entry ${termClass(term)} ${isCommitted ? "committed" : ""}`;
-  cell.classList.toggle("commit-index", index === raft.commit_index);
-  cell.title = `Entry ${index}, term ${term}, ${isCommitted ? "committed" : "not committed"}${description}`;
-  label.classList.toggle("long", text.length > CELL_CHARS_MAX);
-  setText(label, text);
-  setText(termLabel, `t${term}`);
+  cell.dataset.kind = entry?.kind ?? "";
+  cell.title = `Entry ${index}, term ${term}, ${state}${describeContents(entry)}`;
+  setText(label, ENTRY_LABELS[entry?.kind] ?? "entry");
+  setText(termLabel, `term ${term}`);
+
+  const earlierTerm = termAt(earlierLog, index) ?? term;
+  dropped.hidden = earlierTerm === term;
+  dropped.className = termClass(earlierTerm);
+  setText(dropped.lastChild, `term ${earlierTerm}`);
 }
 
-/** Returns the short text for an entry's cell, and the end of its tooltip. */
-function describeEntry(entry) {
-  if (entry === undefined) {
-    return { text: "", description: "" };
+/** Returns the end of an entry's tooltip. */
+function describeContents(entry) {
+  if (entry?.key === undefined) {
+    return "";
   }
-  if (entry.kind === "no-op") {
-    return { text: "no-op", description: ": the empty entry with which a leader begins its term" };
-  }
-  if (entry.kind === "membership") {
-    return { text: "conf", description: ": a change of the cluster's membership" };
-  }
-  if (typeof entry.value !== "string") {
-    return { text: "del", description: `: deletes ${entry.key ?? "all keys"}` };
-  }
-
-  const isCount = entry.key === cluster.counter.key && /^\d+$/.test(entry.value);
-  const text = isCount ? `=${shortenNumber(entry.value)}` : "set";
-  return { text, description: `: ${entry.key} = ${entry.value}` };
+  return entry.value === null ? `: deletes ${entry.key}` : `: ${entry.key} = ${entry.value}`;
 }
 
-/** Keeps the last digits of a number that is too wide for a column. */
-function shortenNumber(number) {
-  const digits = String(number);
-  return digits.length > 4 ? `…${digits.slice(-2)}` : digits;
+function shortenIndex(index) {
+  const digits = String(index);
+  return digits.length > INDEX_DIGITS_MAX ? `…${digits.slice(2 - INDEX_DIGITS_MAX)}` : digits;
 }

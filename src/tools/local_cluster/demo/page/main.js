@@ -4,13 +4,16 @@
 // on the page: it sends a request, and the effect appears with a later poll.
 //
 //   cluster.js, faults.js        the model: the nodes' reports, the events, and what is broken
-//   nodes.js, logs.js            each node's card and links, and its log
+//   nodes.js, legend.js          each node's card and links, and what the marks mean
+//   columns.js, logs.js          choose the entries to show, and draw them
 //   counter.js                   the counter, and what became of the clients' requests
 //   election.js                  finds the last election in the events, and why it happened
 //   steps.js, write_steps.js     turn the events of an election, or of one write, into steps
-//   diagram.js, replay.js        draw those steps as a sequence diagram, and play them
+//   replay.js, moment.js         play those steps, and work out the cluster's state at each
+//   message.js, diagram.js       draw a step between the cards, and all steps as a sequence diagram
 //   situation.js, eventual.js    explain the state of the cluster, in each mode
-//   tour.js, guide.js            the first minute, and the panel at the top
+//   introduction.js, labs.js     what a new viewer is led through
+//   guide.js                     the panel that does the leading and the explaining
 //
 // The server concatenates the files into one script, after those in `src/web/page/shared`.
 
@@ -22,17 +25,41 @@ const RETRY_INTERVAL_MS = 1000;
 const DISCONNECTED_MESSAGE = "The demo is not responding. If you have stopped it, start it again: this "
   + "page reconnects by itself.";
 
-function render() {
-  document.body.dataset.mode = cluster.mode;
+/** Brings the page's own state up to date with the last poll. */
+function update() {
+  updateLastElection();
+  updateGuide();
+  replayRequestedWrite();
+  updateReplay();
+}
 
-  renderNodes();
+function render() {
+  const { dataset } = document.body;
+  dataset.mode = cluster.mode;
+  dataset.hidden = introduction === null ? "" : partsHiddenAt(introduction.stepIndex).join(" ");
+  dataset.time = replay === null ? "present" : "past";
+  dataset.subject = replay?.subject.write ? "write" : "";
+
+  renderNodes(replay?.moment ?? presentMoment(), currentStep());
   renderCounter();
-  if (isRaftMode()) {
-    updateLastElection();
-    renderLogs();
-    renderReplay();
+  if (replay !== null) {
+    renderPastLogs(replay.moment, replay.recording.entry);
+  } else if (isRaftMode()) {
+    renderPresentLogs();
   }
+
   renderGuide();
+  renderReplay();
+  renderLegend();
+}
+
+/** On a small screen, a button may be far from its effect. This shows the explanation and the nodes. */
+function scrollToResult() {
+  const isTopHidden = document.querySelector("main").getBoundingClientRect().top < 0;
+  const isBottomHidden = byId("cluster-body").getBoundingClientRect().bottom > window.innerHeight;
+  if (isTopHidden || isBottomHidden) {
+    document.querySelector("main").scrollIntoView();
+  }
 }
 
 /** Polls once, redraws the page, and returns whether the supervisor responded. */
@@ -49,6 +76,7 @@ async function refresh() {
     document.body.classList.remove("disconnected");
     setText(byId("alert"), "");
   }
+  update();
   render();
   return true;
 }

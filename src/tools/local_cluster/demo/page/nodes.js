@@ -3,19 +3,20 @@
 // A button changes its label instead of being replaced, and is never `disabled`. Either would take the
 // keyboard focus away from the user who has just pressed it.
 
-/** A leader sends a heartbeat every 100 ms. A follower that has had none for this long loses its heart. */
+/** A leader sends a heartbeat every 100 ms. A follower's timer changes colour after this long without. */
 const HEARTBEAT_LATE_US = 300_000;
 
-function renderNodes() {
-  syncChildren(byId("nodes"), cluster.nodes, {
+/** Draws a moment (see moment.js). In the past, `step` is the one that is being replayed. */
+function renderNodes({ nodes, faults }, step) {
+  syncChildren(byId("nodes"), nodes, {
     keyOf: node => node.port,
     create: createNodeRow,
-    update: updateNodeRow,
+    update: (row, node) => updateNodeRow(row, node, step),
   });
-  syncChildren(byId("links"), listLinks(), {
-    keyOf: ({ upper, lower }) => `${upper}-${lower}`,
+  syncChildren(byId("links"), listLinks(nodes), {
+    keyOf: ({ upper, lower }) => `${upper.port}-${lower.port}`,
     create: createLink,
-    update: updateLink,
+    update: (link, ends) => updateLink(link, ends, faults),
   });
 }
 
@@ -29,14 +30,16 @@ function createNodeRow(parent, { port }) {
   appendElement(heading, "span", { class: "term" });
   appendElement(heading, "span", { class: "role" });
 
-  const timer = appendElement(card, "div", { class: "timer note raft" });
+  const timer = appendElement(card, "div", { class: "timer note raft present" });
   appendElement(timer, "span");
   appendElement(appendElement(timer, "div", { class: "track" }), "div");
   appendElement(timer, "b");
-  appendElement(timer, "span", { class: "heart", "aria-hidden": "true" }, "♥");
 
-  const requests = appendElement(card, "div", { class: "requests note", "aria-hidden": "true" }, "requests");
+  const requests = appendElement(card, "div", { class: "requests note present", "aria-hidden": "true" });
+  appendElement(requests, "span", {}, "writes");
   appendElement(requests, "div", { class: "attempts" });
+
+  appendElement(card, "p", { class: "activity past" });
 
   const buttons = appendElement(card, "div", { class: "buttons" });
   for (const name of ["kill", "pause", "cut"]) {
@@ -44,16 +47,16 @@ function createNodeRow(parent, { port }) {
   }
 
   const data = appendElement(row, "div", { class: "data" });
-  appendElement(data, "p", { class: "last-seen note" });
   appendElement(data, "ol", { class: "log raft", role: "img" });
   const copy = appendElement(data, "div", { class: "copy eventual" });
   appendElement(copy, "b");
   appendElement(copy, "span", { class: "note" });
   appendElement(appendElement(copy, "div", { class: "bar" }), "div");
+  appendElement(data, "p", { class: "caption note" });
   return row;
 }
 
-function updateNodeRow(row, node) {
+function updateNodeRow(row, node, step) {
   const role = describeRole(node);
   const colour = node.raft ? termClass(node.raft.term) : "";
   row.className = `node ${colour} ${isResponding(node) ? "" : "silent"}`;
@@ -61,21 +64,27 @@ function updateNodeRow(row, node) {
 
   setText(row.querySelector(".role"), role);
   setText(row.querySelector(".term"), node.raft ? `term ${node.raft.term}` : "");
-  setText(row.querySelector(".last-seen"), describeLastSeen(node));
-  row.querySelector("a").title = `The keys and metrics of process ${node.pid}`;
+  setText(row.querySelector(".caption"), step === null ? describeLastSeen(node) : node.progress ?? "");
 
-  updateTimer(row.querySelector(".timer"), node);
-  updateFaultButtons(row, node);
+  // A step that is not a message happens inside one node.
+  const isActing = step?.port === node.port && step.toPort === undefined;
+  row.classList.toggle("acting", isActing);
+  setText(row.querySelector(".activity"), isActing ? step.label : "");
+
+  // The link and the buttons act on the node as it is now.
+  const liveNode = nodeAt(node.port);
+  row.querySelector("a").title = `The keys and metrics of process ${liveNode.pid}`;
+  updateTimer(row.querySelector(".timer"), liveNode);
+  updateFaultButtons(row, liveNode);
 }
 
 /** Shows the election timer as the node has reported it, less the time that has passed since. */
 function updateTimer(element, node) {
-  const [label, track, remaining, heart] = element.children;
+  const [label, track, remaining] = element.children;
   const timer = isResponding(node) ? node.raft?.timer : null;
 
   track.hidden = !timer;
   remaining.hidden = !timer;
-  heart.hidden = !timer;
   if (!timer) {
     const isLeading = isResponding(node) && node.raft?.role === "leader";
     setText(label, isLeading ? "sends heartbeats" : "");
@@ -131,44 +140,39 @@ function describeLastSeen(node) {
   if (isResponding(node)) {
     return "";
   }
-  return isRaftMode() ? "log as last seen; it may have had later entries" : "value as last seen";
+  return "as last seen";
 }
 
-/** Returns every pair of rows. */
-function listLinks() {
+/** Returns every pair of nodes, with the numbers of their rows. */
+function listLinks(nodes) {
   const links = [];
-  for (let upper = 0; upper < cluster.nodes.length; upper++) {
-    for (let lower = upper + 1; lower < cluster.nodes.length; lower++) {
-      links.push({ upper, lower });
+  for (let upperRow = 0; upperRow < nodes.length; upperRow++) {
+    for (let lowerRow = upperRow + 1; lowerRow < nodes.length; lowerRow++) {
+      links.push({ upper: nodes[upperRow], lower: nodes[lowerRow], upperRow, lowerRow });
     }
   }
   return links;
 }
 
-/** A link is a bracket from the middle of one row to the middle of another, with a button on it. */
-function createLink(parent, { upper, lower }) {
-  const link = appendElement(parent, "li");
-  const rowPercent = 100 / cluster.nodes.length;
-  link.style.top = `${(upper + 0.5) * rowPercent}%`;
-  link.style.height = `${(lower - upper) * rowPercent}%`;
+/** A link is a bracket from one card to another, with a button on it. */
+function createLink(parent, { upper, lower, upperRow, lowerRow }) {
+  const link = appendElement(parent, "li", { id: `link-${upper.port}-${lower.port}`, class: "link" });
+  link.classList.toggle("outer", lowerRow - upperRow > 1);
+  link.style.setProperty("--upper-row", upperRow);
+  link.style.setProperty("--lower-row", lowerRow);
 
-  createLinkButton(link);
+  createLinkButton(link).classList.add("present");
   return link;
 }
 
-function updateLink(link, { upper, lower }) {
-  const a = cluster.nodes[upper];
-  const b = cluster.nodes[lower];
-
-  link.className = "link";
-  link.classList.toggle("outer", lower - upper > 1);
-  link.classList.toggle("down", !isConnected(a, b) || !isConnected(b, a));
-  link.classList.toggle("cut", isCut(a.port, b.port));
+function updateLink(link, { upper, lower }, faults) {
+  link.classList.toggle("down", !isConnected(upper, lower) || !isConnected(lower, upper));
+  link.classList.toggle("cut", isCut(upper.port, lower.port, faults));
 
   updateLinkButton(link.firstElementChild, {
-    names: [a.port, b.port],
-    isCut: isCut(a.port, b.port),
-    change: action => actOnLink(a.port, b.port, action),
+    names: [upper.port, lower.port],
+    isCut: isCut(upper.port, lower.port),
+    change: action => actOnLink(upper.port, lower.port, action),
   });
 }
 
@@ -177,6 +181,11 @@ function isConnected(from, to) {
   if (isDown(from) || from.process === "starting") {
     return false;
   }
-  const peer = from.report?.peers.find(candidate => candidate.id === to.report?.node_id);
+
+  // The state of a connection is not recorded, so a node of the past has no report.
+  if (from.report === undefined) {
+    return true;
+  }
+  const peer = from.report.peers.find(candidate => candidate.id === to.report?.node_id);
   return peer?.state === "live" || peer?.state === "syncing";
 }

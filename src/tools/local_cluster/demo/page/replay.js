@@ -1,160 +1,176 @@
-// The panel that replays the last election or the last single write, one step at a time.
+// Replays an election or a single write, one step at a time.
 //
-// A *recording* is `{ event, title, summary, lifelines, steps }`. `event` is the one that it is about.
+// The page shows either the present or the past, never some of each. During a replay, the cards show the
+// moment of the current step (moment.js), its message travels between them (message.js), and a sequence
+// diagram takes the place of the logs (diagram.js).
+//
+// The *subject* of a replay is `{ write }` or `{ election }`. A *recording* is what the events say about
+// it: `{ title, lifelines, steps, entry }`. It grows while events arrive.
 
-const STEP_DURATION_MS = 2500;
+/** A step is shown for long enough to read its sentence. */
+const STEP_BASE_MS = 1200;
+const STEP_MS_PER_CHARACTER = 30;
 
-/** The node that creates a cluster leads this term, without any other node's vote. */
-const FOUNDING_TERM = 2;
+/** The replay as `{ subject, recording, stepIndex, moment, isPlaying, … }`, or null in the present. */
+let replay = null;
 
-/** The recording that is shown, or null. */
-let recording = null;
-
-/** The last event and the width with which the diagram was drawn. */
-let drawnVersion = "";
-
-let currentStep = 0;
-let isPlaying = false;
-let stepShownAt = 0;
-
-function renderReplay() {
-  const version = `${lastEventNumber} ${byId("replay").clientWidth}`;
-  if (version !== drawnVersion) {
-    drawnVersion = version;
-    showRecording(findLatestRecording() ?? recording);
-  }
-  if (recording === null) {
-    renderInvitation();
-    return;
-  }
-
-  // At the last step, playback waits. More steps follow when the old leader returns.
-  const isDue = performance.now() - stepShownAt > STEP_DURATION_MS;
-  if (isPlaying && isDue && currentStep < recording.steps.length - 1) {
-    goToStep(currentStep + 1);
-  }
-  renderCurrentStep();
-}
-
-function renderInvitation() {
-  const hasHadElection = cluster.nodes.some(node => node.raft?.term > FOUNDING_TERM);
-  setText(byId("replay-title"), hasHadElection ? "No election on record" : "No election yet");
-
-  const leader = findLeader();
-  const button = byId("cause-election");
-  button.hidden = leader === undefined;
-  setButtonAction(button, () => {
-    // The button is about to disappear. In the panel, the arrow keys step through the election.
-    byId("replay").focus({ preventScroll: true });
-    actOnNode(leader.port, "kill");
-  });
-}
-
-/** Returns null if there is nothing to show, or if the events have been dropped. */
-function findLatestRecording() {
-  const ports = cluster.nodes.map(node => node.port);
-
-  // A write that is sent to an isolated leader outlasts the election, and is followed to its end.
+/** Returns the last write or the last election that began after `sinceUs`, whichever ended later, or null. */
+function findLatestSubject(sinceUs) {
   const write = findLastWrite();
   const writeEndUs = write?.response?.at_us ?? Infinity;
-  if (write !== null && writeEndUs > (lastElection?.victory.at_us ?? 0)) {
-    return {
-      event: write.request,
-      title: "One write, as recorded",
-      summary: summarizeWrite(write),
-      lifelines: [CLIENT, ...ports],
-      steps: writeSteps(write),
-    };
-  }
-  if (lastElection === null || !events.includes(lastElection.start)) {
-    return null;
+  if (write?.request.at_us > sinceUs && writeEndUs > (lastElection?.victory.at_us ?? 0)) {
+    return { write: write.request };
   }
 
-  const { victory } = lastElection;
-  const duration = formatDuration(electionDurationUs(lastElection));
-  return {
-    event: victory,
-    title: "The last election, as recorded",
-    summary: `${victory.port} won term ${victory.term} after ${duration}.`,
-    lifelines: ports,
-    steps: electionSteps(lastElection),
-  };
+  const isOnRecord = lastElection?.start.at_us > sinceUs && events.includes(lastElection.start);
+  return isOnRecord ? { election: lastElection } : null;
 }
 
-function showRecording(next) {
-  if (next === null) {
+function createRecording({ write: request, election }) {
+  const ports = cluster.nodes.map(node => node.port);
+
+  if (request !== undefined) {
+    const write = findWrite(request);
+    return { title: summarizeWrite(write), lifelines: [CLIENT, ...ports], ...followWrite(write) };
+  }
+
+  const { port, term } = election.victory;
+  return { title: `How ${port} won term ${term}`, lifelines: ports, steps: electionSteps(election) };
+}
+
+function renderReplayOffer(subject) {
+  const button = byId("open-replay");
+  button.hidden = subject === null;
+  setText(button, subject?.write ? "Replay the write" : "Replay the election");
+  setButtonAction(button, () => openReplay(subject));
+}
+
+function openReplay(subject) {
+  const recording = createRecording(subject);
+  replay = { subject, recording, openedAtUs: cluster.now_us, isPlaying: true, drawnVersion: "" };
+  goToStep(0);
+
+  // The button that was pressed is hidden now. In the panel, the arrow keys step through the replay.
+  byId("replay").focus({ preventScroll: true });
+  scrollToResult();
+}
+
+function returnToPresent() {
+  if (replay !== null) {
+    replay = null;
+    render();
+  }
+}
+
+/** Adds the steps that have arrived, plays the next one if it is due, and ends the replay at a fault. */
+function updateReplay() {
+  if (replay === null) {
     return;
   }
-  const isNew = next.event !== recording?.event;
-  recording = next;
-
-  byId("invitation").hidden = true;
-  byId("recording").hidden = false;
-  setText(byId("replay-title"), recording.title);
-  setText(byId("replay-summary"), recording.summary);
-  drawDiagram(recording, stepByHand);
-
-  if (isNew) {
-    isPlaying = true;
-    goToStep(0);
+  if (faultEvents().some(event => event.at_us > replay.openedAtUs)) {
+    returnToPresent();
+    return;
   }
-  currentStep = Math.min(currentStep, recording.steps.length - 1);
+
+  const { subject, stepIndex } = replay;
+  const hasNewEvents = cluster.events.length > 0;
+  if (hasNewEvents && events.includes(subject.write ?? subject.election.start)) {
+    replay.recording = createRecording(subject);
+    selectStep(stepIndex);
+  }
+
+  const { steps } = replay.recording;
+  const durationMs = STEP_BASE_MS + STEP_MS_PER_CHARACTER * steps[replay.stepIndex].sentence.length;
+  const isDue = performance.now() - replay.stepShownAt > durationMs;
+  if (replay.isPlaying && isDue && stepIndex < steps.length - 1) {
+    goToStep(stepIndex + 1);
+  }
 }
 
-function renderCurrentStep() {
-  const { steps } = recording;
-  for (const [index, row] of [...byId("steps").children].entries()) {
-    row.classList.toggle("current", index === currentStep);
-    row.classList.toggle("future", index > currentStep);
+function selectStep(index) {
+  const { steps, entry } = replay.recording;
+  replay.stepIndex = Math.max(0, Math.min(index, steps.length - 1));
+  replay.moment = momentAfter(steps.slice(0, replay.stepIndex + 1), entry);
+}
+
+function goToStep(index) {
+  selectStep(index);
+  replay.stepShownAt = performance.now();
+  render();
+
+  animateMessage();
+  const frame = byId("diagram-frame");
+  frame.scrollTop = (replay.stepIndex + 1) * STEP_HEIGHT - frame.clientHeight * 0.7;
+}
+
+/** Returns the step that is being replayed, or null in the present. */
+function currentStep() {
+  return replay?.recording.steps[replay.stepIndex] ?? null;
+}
+
+function renderReplay() {
+  const step = currentStep();
+  drawMessage(step);
+  if (step === null) {
+    return;
   }
 
-  const step = steps[currentStep];
+  const { recording, stepIndex, isPlaying } = replay;
+  const { steps } = recording;
+  const version = `${lastEventNumber} ${byId("diagram-frame").clientWidth}`;
+  if (version !== replay.drawnVersion) {
+    replay.drawnVersion = version;
+    drawDiagram(recording, stepByHand);
+  }
+  for (const [index, row] of [...byId("steps").children].entries()) {
+    row.classList.toggle("current", index === stepIndex);
+    row.classList.toggle("future", index > stepIndex);
+  }
+
+  setText(byId("replay-title"), recording.title);
+  setText(byId("step-number"), `Replay, step ${stepIndex + 1} of ${steps.length}`);
   setText(byId("sentence"), step.remark ? `${step.sentence} ${step.remark}` : step.sentence);
-  setText(byId("step-number"), `step ${currentStep + 1} of ${steps.length}`);
+  setText(byId("past-time"), formatStepTime(step.at_us - steps[0].at_us));
 
   const playLabel = isPlaying ? "Stop" : "Play";
-  setText(byId("play"), currentStep === steps.length - 1 ? "Replay" : playLabel);
+  setText(byId("play"), stepIndex === steps.length - 1 ? "Again" : playLabel);
 
   // A screen reader should read the steps that the user asks for, but not talk over the rest of the page.
   byId("sentence").setAttribute("aria-live", isPlaying ? "off" : "polite");
 }
 
-function goToStep(index) {
-  currentStep = Math.max(0, Math.min(index, recording.steps.length - 1));
-  stepShownAt = performance.now();
-
-  const frame = byId("diagram-frame");
-  frame.scrollTop = (currentStep + 1) * STEP_HEIGHT - frame.clientHeight * 0.7;
-}
-
 function stepByHand(index) {
-  if (recording !== null) {
-    isPlaying = false;
-    goToStep(index);
-    renderCurrentStep();
-  }
+  replay.isPlaying = false;
+  goToStep(index);
 }
 
 function togglePlayback() {
-  if (recording === null) {
-    return;
-  }
+  const isAtEnd = replay.stepIndex === replay.recording.steps.length - 1;
+  replay.isPlaying = isAtEnd || !replay.isPlaying;
+  goToStep(isAtEnd ? 0 : replay.stepIndex);
+}
 
-  const isAtEnd = currentStep === recording.steps.length - 1;
-  isPlaying = isAtEnd || !isPlaying;
-  goToStep(isAtEnd ? 0 : currentStep);
-  renderCurrentStep();
+function closeReplay() {
+  returnToPresent();
+  byId("guide-action").focus({ preventScroll: true });
 }
 
 function initReplay() {
-  byId("step-back").onclick = () => stepByHand(currentStep - 1);
-  byId("step-forward").onclick = () => stepByHand(currentStep + 1);
+  byId("step-back").onclick = () => stepByHand(replay.stepIndex - 1);
+  byId("step-forward").onclick = () => stepByHand(replay.stepIndex + 1);
   byId("play").onclick = togglePlayback;
+  byId("close-replay").onclick = closeReplay;
 
-  byId("replay").onkeydown = event => {
+  document.onkeydown = event => {
+    if (replay === null || event.altKey || event.metaKey) {
+      return;
+    }
+
     const offset = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-    if (offset !== undefined && !event.altKey && !event.metaKey) {
-      stepByHand(currentStep + offset);
+    if (offset !== undefined) {
+      stepByHand(replay.stepIndex + offset);
+    } else if (event.key === "Escape") {
+      closeReplay();
     }
   };
 }

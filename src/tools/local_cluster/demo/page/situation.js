@@ -42,7 +42,7 @@ function explainNoMajority() {
   if (leader !== undefined) {
     text += ` ${leader.port} has not noticed yet, and still acts as the leader.`;
   } else if (cluster.nodes.some(node => isResponding(node) && node.raft?.role === "pre-candidate")) {
-    text += " Pre-votes get no answer, so the term does not rise.";
+    text += " A node first asks whether it could win, and gets no answer. So the term does not rise.";
   }
   return { title: seconds > 0 ? `No majority for ${seconds} s` : "No majority", text };
 }
@@ -91,8 +91,9 @@ function describeOutsider(node, partner) {
   }
 
   // The majority may have committed the dashed entries. This node has no way to find out.
-  const dashedCount = raft.last_index - raft.commit_index;
-  const doubt = dashedCount > 0 ? ` It cannot learn the fate of ${formatEntries(dashedCount)} (dashed).` : "";
+  const dashed = formatIndexes(raft.commit_index + 1, raft.last_index);
+  const hasDashed = raft.last_index > raft.commit_index;
+  const doubt = hasDashed ? ` Without a majority, it cannot commit ${dashed} (dashed).` : "";
   if (raft.role === "leader") {
     return `${port} still believes that it leads term ${raft.term}.${doubt}`;
   }
@@ -100,11 +101,15 @@ function describeOutsider(node, partner) {
     return `Nothing tells ${port} of the cut. It hears no heartbeat, so its election timer is running out.`;
   }
 
-  const obstacle = isCut(port, partner.port)
-    ? "reach nobody"
-    : `fail, because ${partner.port} still hears the leader`;
-  return `The pre-votes of ${port} ${obstacle}. So ${port} stays in term ${raft.term}, and refuses its `
-    + `clients.${doubt}`;
+  const hasLed = events.some(event => {
+    return event.port === port && event.previous_role === "leader" && event.term === raft.term;
+  });
+  if (hasLed) {
+    return `${port} got no more answers, and has stepped down in term ${raft.term}.${doubt}`;
+  }
+
+  const obstacle = isCut(port, partner.port) ? "reaches nobody" : `${partner.port} still hears the leader`;
+  return `${port} asks for votes, but ${obstacle}. So ${port} stays in term ${raft.term}.${doubt}`;
 }
 
 function explainCutBetweenFollowers(leader) {
@@ -129,14 +134,19 @@ function explainRecovery(leader) {
   const title = `All nodes follow ${leader.port} in term ${leader.raft.term}`;
   const truncation = findRecentTruncation();
   if (truncation !== undefined) {
-    const count = formatEntries(truncation.last - truncation.first + 1);
-    const text = `${truncation.port} dropped ${count}, and took the leader's instead. What it dropped was `
-      + "never committed, so no client had been told that it was stored.";
-    return { title, text };
+    return { title, text: explainTruncation(truncation, leader) };
   }
-  const text = "Every node has the committed entries. A node that returns gets what it has missed from the "
-    + "leader, and does not replace a leader that works.";
+
+  const text = faultEvents().length === 0
+    ? "Nothing is broken. Kill, pause or cut off any node, and this panel explains what happens."
+    : "Every node has the committed entries. A node that returns learns the current term, follows its "
+      + "leader, and gets the entries that it has missed.";
   return { title, text };
+}
+
+function explainTruncation({ port, first, last }, leader) {
+  return `${port} dropped ${formatIndexes(first, last)}, because the leader, ${leader.port}, has other `
+    + "entries there. What it dropped was never committed, so no client had been told that it was stored.";
 }
 
 function hasCaughtUp(node, leader) {

@@ -120,7 +120,7 @@ function describeMessage(message, port, toPort) {
   return { port, toPort, style: isRefusal ? "fault" : termClass(message.term), ...wording };
 }
 
-function describeRequest({ rpc, term, index, entries }, from, to) {
+function describeRequest({ rpc, term, index, entries, is_routine: isRoutine }, from, to) {
   if (rpc === "pre-vote") {
     const sentence = `${from} asks whether ${to} would vote for it in term ${term}. This pre-vote changes `
       + "no term, so a node that cannot win disturbs nobody.";
@@ -139,8 +139,12 @@ function describeRequest({ rpc, term, index, entries }, from, to) {
 
   const noun = entries === 1 ? "entry" : "entries";
   const range = formatIndex(index + 1) + (entries === 1 ? "" : `–${index + entries}`);
-  const sentence = `${from}, as the leader of term ${term}, sends ${to} ${noun} ${range}, to be appended `
-    + `only if their logs match at entry ${formatIndex(index)}.`;
+
+  // The introduction replays routine messages before it has explained terms.
+  const sentence = isRoutine
+    ? `${from} sends ${noun} ${range} to ${to}.`
+    : `${from}, as the leader of term ${term}, sends ${to} ${noun} ${range}, to be appended only if their `
+      + `logs match at entry ${formatIndex(index)}.`;
   return { label: `append ${range}`, sentence };
 }
 
@@ -160,8 +164,8 @@ function describeReply({ rpc, reply, term, reply_term: replyTerm, index, entries
     return { label: "no", sentence };
   }
   if (reply === "accepted") {
-    const sentence = `${from} confirms that its log matches that of ${to} up to entry `
-      + `${formatIndex(index + entries)}, and is on disk.`;
+    const sentence = `${from} confirms that it has the leader's log on disk, up to entry `
+      + `${formatIndex(index + entries)}.`;
     return { label: "ok", sentence };
   }
   if (reply === "conflict") {
@@ -213,12 +217,12 @@ function describeRoleChange(event) {
   if (role === "candidate") {
     const sentence = `A majority would vote for ${port}, counting itself. It enters term ${term} as a `
       + "candidate, and votes for itself.";
-    return { label: `candidate, t${term}`, sentence };
+    return { label: "candidate", sentence };
   }
   if (role === "leader") {
     const sentence = `${port} has the votes of a majority, and is the leader of term ${term}. It appends an `
       + "empty entry, the no-op, to begin its term.";
-    return { label: `leader, t${term}`, sentence };
+    return { label: `leads term ${term}`, sentence };
   }
   if (event.leader !== null) {
     const leader = portOfId(event.leader);
@@ -228,7 +232,7 @@ function describeRoleChange(event) {
   if (term > event.previous_term) {
     const effect = event.previous_role === "leader" ? "stops being the leader" : "enters it as a follower";
     const sentence = `${port} learns of the newer term ${term}, and ${effect}.`;
-    return { label: `enters t${term}`, sentence };
+    return { label: `enters term ${term}`, sentence };
   }
   if (event.previous_role !== "leader") {
     return { label: "follower", sentence: `${port} gives up its campaign, and waits for a leader.` };
@@ -242,7 +246,8 @@ function describeCampaignStart(event) {
   const { port, is_early: isEarly, silence_us: silenceUs, previous_role: previousRole } = event;
 
   if (isEarly) {
-    return `The random delay of ${port} is over, and it has no new leader. It begins with a pre-vote.`;
+    return `The random delay of ${port} is over, so it asks whether it could win an election. That is called `
+      + "a pre-vote.";
   }
   if (previousRole !== "follower") {
     return `The campaign of ${port} has not found a majority in time, so it begins another pre-vote.`;
@@ -251,7 +256,7 @@ function describeCampaignStart(event) {
     return `${port} knows of no leader, so it begins a pre-vote. Its term changes only if it wins that.`;
   }
   return `${port} has heard from no leader for ${formatDuration(silenceUs)}. Its election timer has run out, `
-    + "so it begins a pre-vote.";
+    + "so it asks whether it could win an election. That is called a pre-vote.";
 }
 
 function describeAction(event) {

@@ -11,20 +11,26 @@ const CLIENT = "client";
 /** What the nodes do later than this after the request is not part of its story. */
 const WRITE_STORY_US = 5_000_000;
 
-/** Returns the last single write as the events `{ request, response }`, or null if there has been none. */
+/** How far an entry has got on a node, in order. A step that advances it has `effect: { port, progress }`. */
+const PROGRESS = { appended: "in memory", saved: "on disk", committed: "committed" };
+
+/** Returns the last single write, or null if there has been none. */
 function findLastWrite() {
   const request = events.findLast(event => event.kind === "request");
-  if (request === undefined) {
-    return null;
-  }
+  return request === undefined ? null : findWrite(request);
+}
+
+/** Returns a write as the events `{ request, response }`. It has no response while its client waits. */
+function findWrite(request) {
   const response = events.find(event => event.kind === "response" && event.attempt === request.attempt);
   return { request, response };
 }
 
-function writeSteps({ request, response }) {
-  const sentence = `A client asks ${request.port} to increment the counter, and waits for the answer.`;
+/** Returns the `steps` of a write, and its `entry` as `{ index, term }` if a leader has appended one. */
+function followWrite({ request, response }) {
+  const sentence = `A client asks ${request.port} to add 1 to the counter, and waits for the answer.`;
   const steps = [
-    { at_us: request.at_us, port: CLIENT, toPort: request.port, label: "INCR", style: "plain", sentence },
+    { at_us: request.at_us, port: CLIENT, toPort: request.port, label: "write", style: "plain", sentence },
   ];
 
   // The clients are paused, so the first entry that is appended after the request is the write's.
@@ -32,61 +38,77 @@ function writeSteps({ request, response }) {
     return event.at_us > request.at_us && event.at_us < request.at_us + WRITE_STORY_US;
   });
   const appended = later.find(event => event.kind === "appended" && event.is_client_write);
-  if (appended !== undefined && response?.outcome !== "refused") {
-    steps.push(...entrySteps(later, appended));
+  const entry = response?.outcome === "refused" ? undefined : appended;
+  if (entry !== undefined) {
+    steps.push(...entrySteps(later, entry));
   }
 
   if (response !== undefined) {
     steps.push({ at_us: response.at_us, ...describeResponse(response) });
   }
-  return steps.sort((a, b) => a.at_us - b.at_us);
+  return { steps: steps.sort((a, b) => a.at_us - b.at_us), entry };
 }
 
 /** Returns the steps that concern the entry which the leader created at the event `appended`. */
 function entrySteps(later, appended) {
   const { port: leaderPort, index, term } = appended;
-  const entry = `entry ${formatIndex(index)}`;
-  const style = termClass(term);
 
   // From the moment when another entry takes this index, the events are about that one.
-  const replaced = later.find(event => {
-    return event.kind === "appended" && event.index === index && event.term !== term;
-  });
+  const appends = later.filter(event => event.kind === "appended" && event.index === index);
+  const replaced = appends.find(event => event.term !== term);
   const story = later.filter(event => replaced === undefined || event.at_us < replaced.at_us);
+  const holders = appends.filter(event => event.term === term).map(event => event.port);
 
   const messages = story.filter(event => {
     return event.rpc === "append" && event.index < index && index <= event.index + event.entries;
   });
   const steps = createSteps(messages);
-
-  const sentence = `${leaderPort}, the leader, appends the write to its log as ${entry}. It is not committed `
-    + "yet, so the client must wait.";
-  const label = `adds ${formatIndex(index)}`;
-  steps.push({ at_us: appended.at_us, port: leaderPort, label, style, sentence });
-
-  for (const { port } of cluster.nodes) {
-    const reachesEntry = event => event.port === port && event.index >= index;
-
-    const saved = story.find(event => event.kind === "saved" && reachesEntry(event));
-    if (saved !== undefined) {
-      const sentence = `${port} has ${entry} on its disk. It would still be there after a crash.`;
-      steps.push({ at_us: saved.at_us, port, label: "on disk", style, sentence });
+  for (const step of steps) {
+    if (step.port === leaderPort && holders.includes(step.toPort) && !step.isLost) {
+      step.effect = { port: step.toPort, progress: PROGRESS.appended };
     }
+  }
 
-    const committed = story.find(event => event.kind === "commit_index" && reachesEntry(event));
-    if (committed !== undefined) {
-      const sentence = port === leaderPort
-        ? `A majority, two of the three nodes, has ${entry} on disk. So ${port} commits it: it is final.`
-        : `The leader's next message tells ${port} that ${entry} is committed.`;
-      steps.push({ at_us: committed.at_us, port, label: "commits", style: `${style} solid`, sentence });
-    }
+  const sentence = `The leader adds the write to its log, as entry ${formatIndex(index)}. It is not `
+    + "committed yet, so the client must wait.";
+  steps.push(progressStep(appended, appended, PROGRESS.appended, `adds ${formatIndex(index)}`, sentence));
+
+  for (const port of holders) {
+    const own = story.filter(event => event.port === port && event.index >= index);
+    steps.push(...storageSteps(own, appended));
   }
   return steps;
 }
 
+/** Returns the steps at which one node, whose events are `own`, has saved and committed the entry. */
+function storageSteps(own, appended) {
+  const entry = `entry ${formatIndex(appended.index)}`;
+  const steps = [];
+
+  const saved = own.find(event => event.kind === "saved");
+  if (saved !== undefined) {
+    const sentence = `${saved.port} has ${entry} on its disk. It would still be there after a crash.`;
+    steps.push(progressStep(saved, appended, PROGRESS.saved, "on disk", sentence));
+  }
+
+  const committed = own.find(event => event.kind === "commit_index");
+  if (committed !== undefined) {
+    const sentence = committed.port === appended.port
+      ? `A majority, two of the three nodes, has ${entry} on disk. So the leader commits it: it is final.`
+      : `The leader's next message tells ${committed.port} that ${entry} is committed.`;
+    steps.push(progressStep(committed, appended, PROGRESS.committed, "commits", sentence));
+  }
+  return steps;
+}
+
+function progressStep({ at_us, port }, { term }, progress, label, sentence) {
+  const style = `${termClass(term)} ${progress === PROGRESS.committed ? "solid" : ""}`;
+  return { at_us, port, label, style, sentence, effect: { port, progress } };
+}
+
 function describeResponse({ port, outcome }) {
   if (outcome === "acknowledged") {
-    const sentence = `${port} acknowledges the write. From now on, no minority of failures can lose it.`;
+    const sentence = `${port} acknowledges the write. It will survive the failure of any one node.`;
     return { port, toPort: CLIENT, label: "reply", style: "plain", sentence };
   }
   if (outcome === "refused") {
@@ -99,8 +121,8 @@ function describeResponse({ port, outcome }) {
 
 function summarizeWrite({ request, response }) {
   if (response === undefined) {
-    return `The client is waiting for ${request.port}.`;
+    return `One write, still waiting for ${request.port}`;
   }
-  const outcomes = { acknowledged: "Acknowledged", refused: "Not stored", unknown: "Outcome unknown" };
-  return `${outcomes[response.outcome]} after ${formatDuration(response.at_us - request.at_us)}.`;
+  const outcomes = { acknowledged: "acknowledged", refused: "refused", unknown: "left in doubt" };
+  return `One write, ${outcomes[response.outcome]} after ${formatDuration(response.at_us - request.at_us)}`;
 }

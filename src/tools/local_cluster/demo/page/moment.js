@@ -1,0 +1,72 @@
+// Works out what the cluster looked like at one step of a recording.
+//
+// A *moment* is `{ nodes, faults }`, with nodes of the same shape as in cluster.js. So nodes.js and logs.js
+// draw the past just as they draw the present.
+//
+// The roles, terms and faults come from the recorded events. Those do not describe whole logs, so a moment
+// of a write has only that write's entry, and a moment of an election has no logs at all.
+
+/** What each event leaves of a node's process. */
+const PROCESS_AFTER = {
+  kill: "killed",
+  exit: "stopped",
+  pause: "paused",
+  restart: "running",
+  resume: "running",
+};
+
+function presentMoment() {
+  return { nodes: cluster.nodes, faults: currentFaults() };
+}
+
+/** Returns the moment just after the last of `steps`. `entry` is the write's `{ index, term }`, if any. */
+function momentAfter(steps, entry) {
+  const atUs = steps.at(-1).at_us;
+  const faultsSoFar = faultEvents().filter(event => event.at_us <= atUs);
+
+  const nodes = [];
+  for (const { port } of cluster.nodes) {
+    const change = faultsSoFar.findLast(event => event.port === port && event.kind in PROCESS_AFTER);
+    const process = PROCESS_AFTER[change?.kind] ?? "running";
+    const progress = findProgress(port, steps);
+    const raft = { ...roleAt(port, atUs), ...logWith(entry, progress) };
+    nodes.push({ port, process, report_age_ms: 0, raft, progress });
+  }
+  return { nodes, faults: faultsSoFar.at(-1) ?? NO_FAULTS };
+}
+
+/** Returns a node's `{ role, term }` at a time in the past. */
+function roleAt(port, atUs) {
+  const own = events.filter(event => event.port === port);
+  const before = own.findLast(event => event.kind === "role" && event.at_us <= atUs);
+  const after = own.find(event => event.kind === "role" && event.at_us > atUs);
+
+  // Old events are dropped. The next change tells what it has replaced, and without one, nothing has changed.
+  const next = after && { role: after.previous_role, term: after.previous_term };
+  const { role, term } = before ?? next ?? nodeAt(port).raft ?? {};
+
+  // A node starts as a follower, and records no change for that.
+  const restart = own.findLast(event => event.kind === "restart" && event.at_us <= atUs);
+  const hasJustRestarted = restart?.at_us > (before?.at_us ?? 0);
+  return { role: hasJustRestarted ? "follower" : role, term };
+}
+
+/** Returns how far the write's entry has got on a node, or `undefined` if it has not arrived. */
+function findProgress(port, steps) {
+  const reached = steps.filter(step => step.effect?.port === port).map(step => step.effect.progress);
+  return Object.values(PROGRESS).findLast(progress => reached.includes(progress));
+}
+
+function logWith(entry, progress) {
+  if (progress === undefined) {
+    return { last_index: 0, commit_index: 0, terms: [], entries: [] };
+  }
+
+  const { index, term } = entry;
+  return {
+    last_index: index,
+    commit_index: progress === PROGRESS.committed ? index : index - 1,
+    terms: [{ term, first_index: index }],
+    entries: [{ index, term, kind: "write" }],
+  };
+}

@@ -1,0 +1,155 @@
+//! Measures the demo's page under the worst conditions that a viewer may have: DejaVu Sans, which
+//! is a common fallback font and a wide one, indexes of five digits, and a phone.
+//!
+//! `layout.js` does the measuring. It also adds a constant to every index that the page receives,
+//! because the clients would need half an hour to reach five digits.
+
+use serde_json::json;
+
+use super::lessons::open_lab_and_guess;
+use super::page::{
+    LAPTOP_HEIGHT, LAPTOP_WIDTH, load_page, press_guide_button,
+    wait_for_more_increments_on_the_page, wait_for_part,
+};
+use super::running_demo::RunningDemo;
+use crate::common::browser::Browser;
+
+const FONT: &str = "'DejaVu Sans'";
+
+const PHONE_WIDTH: u32 = 390;
+const PHONE_HEIGHT: u32 = 844;
+
+/// A phone, the narrowest screens with a log beside its card and with two columns, and a laptop.
+const WIDTHS: [u32; 4] = [PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
+
+#[test]
+#[ignore = "drives a browser"]
+fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
+    let Some((browser, _demo)) = open_page_to_measure("") else { return };
+
+    for (step, button) in
+        ["Next", "Next", "Send one write", "Next", "Next", "Next", "Start"].into_iter().enumerate()
+    {
+        wait_for_part(&browser, "#guide-label", &format!("Introduction, {}", step + 1));
+        check_layout(&browser);
+        press_guide_button(&browser, button);
+
+        if button == "Send one write" {
+            wait_for_part(&browser, "#replay-title", "acknowledged");
+            check_layout_of_replay(&browser);
+        }
+    }
+
+    open_lab_and_guess(&browser, "#isolated-leader-lab", "Committed later");
+    wait_for_more_increments_on_the_page(&browser);
+    check_layout(&browser);
+    assert_eq!(browser.text("#axis span").len(), "#88000".len());
+
+    press_guide_button(&browser, "Cut off the leader");
+    browser.wait_until(
+        "['.last-shared', '.gap', '[data-role=pre-candidate]']
+            .every(mark => document.querySelector(mark))",
+    );
+    check_layout(&browser);
+
+    press_guide_button(&browser, "Heal the links");
+    wait_for_part(&browser, "#guide-title", "You guessed");
+    check_layout(&browser);
+    browser.click("#open-replay");
+    check_layout_of_replay(&browser);
+
+    browser.click(".kill");
+    browser.wait_for_text(".role", "killed");
+    check_layout(&browser);
+
+    // The measurement must be able to fail.
+    browser.run("document.querySelector('.role').style.fontSize = '60px'");
+    assert_ne!(browser.eval("findLayoutFaults()"), json!([]));
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn nothing_overlaps_in_eventual_mode() {
+    let Some((browser, _demo)) = open_page_to_measure("--eventual") else { return };
+    wait_for_more_increments_on_the_page(&browser);
+    check_layout(&browser);
+
+    press_guide_button(&browser, "Cut off");
+    wait_for_part(&browser, "#guide-title", "The answer is");
+    check_layout(&browser);
+
+    browser.click(".kill");
+    browser.wait_for_text(".role", "killed");
+    check_layout(&browser);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn on_a_phone_the_result_of_an_action_comes_into_view() {
+    let Some((browser, _demo)) = open_page_to_measure("") else { return };
+    browser.click("#skip-introduction");
+    browser.set_viewport(PHONE_WIDTH, PHONE_HEIGHT);
+    wait_for_more_increments_on_the_page(&browser);
+
+    // To press a button, the browser scrolls to it, as a viewer does.
+    browser.click("#send-write");
+    wait_for_part(&browser, "#replay-title", "acknowledged");
+    assert_in_view(&browser, &["#sentence", "#close-replay", "#past-banner", "#nodes"]);
+
+    browser.run("window.scrollTo(0, 400)");
+    browser.click(".node:last-child .kill");
+    browser.wait_for_text(".node:last-child .role", "killed");
+    assert_in_view(&browser, &["#guide-text", "#guide-action", "#nodes"]);
+}
+
+fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
+    let browser = Browser::start()?;
+    let demo = RunningDemo::start(options);
+
+    let script = json!({ "source": format!("{{ {} }}", include_str!("layout.js")) });
+    let command = json!({ "cmd": "Page.addScriptToEvaluateOnNewDocument", "params": script });
+    browser.call("POST", "/goog/cdp/execute", &command);
+    load_page(&browser, &demo);
+
+    assert_eq!(browser.eval(&format!("hasFont({FONT:?})")), true, "install fonts-dejavu-core");
+    browser.run(&format!("document.body.style.fontFamily = {FONT:?}"));
+    Some((browser, demo))
+}
+
+#[track_caller]
+fn check_layout(browser: &Browser) {
+    check_at_every_width(browser, "render(); return findLayoutFaults();");
+}
+
+/// Checks every step of the replay that is open, and closes it.
+#[track_caller]
+fn check_layout_of_replay(browser: &Browser) {
+    check_at_every_width(
+        browser,
+        "return replay.recording.steps.flatMap((_, index) => {
+            stepByHand(index);
+            return findLayoutFaults();
+        });",
+    );
+    browser.click("#close-replay");
+}
+
+/// `script` returns the faults that it has found.
+#[track_caller]
+fn check_at_every_width(browser: &Browser, script: &str) {
+    for width in WIDTHS {
+        browser.set_viewport(width, LAPTOP_HEIGHT);
+        assert_eq!(browser.run(script), json!([]), "at {width} pixels");
+    }
+}
+
+#[track_caller]
+fn assert_in_view(browser: &Browser, selectors: &[&str]) {
+    for selector in selectors {
+        let rect =
+            browser.eval(&format!("document.querySelector('{selector}').getBoundingClientRect()"));
+        let top = rect["top"].as_f64().unwrap();
+        let bottom = rect["bottom"].as_f64().unwrap();
+        assert!(0.0 <= top && top < bottom && bottom <= PHONE_HEIGHT.into(), "{selector}: {rect}");
+    }
+}

@@ -1,0 +1,150 @@
+//! The introduction and the labs, as a viewer goes through them.
+
+use serde_json::json;
+
+use super::page::{
+    assert_fits_without_scrolling, load_page, open_demo_page, press_guide_button,
+    wait_for_more_increments_on_the_page, wait_for_part,
+};
+use super::running_demo::RunningDemo;
+use crate::common::assert_has;
+use crate::common::browser::Browser;
+
+/// The parts of the page, in the order in which they appear.
+const PARTS: [&str; 8] =
+    [".card", ".role", ".log", "#counter", ".timer", ".term", "#losses", ".buttons"];
+
+const LEGEND: &str =
+    "[...byId('legend').children].filter(item => !item.hidden).map(item => item.innerText.trim())";
+
+#[test]
+#[ignore = "drives a browser"]
+fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = RunningDemo::start("");
+    load_page(&browser, &demo);
+
+    expect_step(&browser, 1);
+    assert_eq!(browser.text("#load"), "The clients are paused.");
+    assert_eq!(browser.eval(LEGEND), json!([]));
+    press_guide_button(&browser, "Next");
+    expect_step(&browser, 2);
+    press_guide_button(&browser, "Next");
+    expect_step(&browser, 3);
+    assert_eq!(browser.eval("document.querySelectorAll('.entry').length"), 0);
+
+    press_guide_button(&browser, "Send one write");
+    wait_for_part(&browser, "#replay-title", "One write, acknowledged");
+    browser.click("#close-replay");
+    browser.wait_until("document.querySelectorAll('.entry.committed').length === 3");
+    assert_eq!(browser.eval(LEGEND), json!(["committed"]));
+
+    for step in 4..7 {
+        expect_step(&browser, step);
+        press_guide_button(&browser, "Next");
+    }
+    expect_step(&browser, 7);
+    assert_eq!(demo.state()["counter"]["recent"].as_array().unwrap().len(), 1);
+
+    press_guide_button(&browser, "Start the clients");
+    browser.wait_for_text("#guide-title", "Hang lab");
+    assert_eq!(visible_parts(&browser), PARTS);
+    wait_for_more_increments_on_the_page(&browser);
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn a_verdict_repeats_the_question_and_the_guess_and_ends_with_the_repair() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    let question = open_lab_and_guess(&browser, "#hang-lab", "Under half a second");
+
+    press_guide_button(&browser, "Pause the leader");
+
+    let verdict = "You guessed “Under half a second”, but the answer is “Longer”";
+    browser.wait_for_text("#guide-title", verdict);
+    assert_eq!(browser.text("#guide-label"), question);
+    assert_has(browser.text("#guide-text"), "election timer ran out");
+
+    press_guide_button(&browser, "Resume");
+    wait_for_part(&browser, "#guide-title", "All nodes follow");
+    assert!(!browser.text("#guide").contains("guessed"));
+    assert_eq!(demo.audit(), 0);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn the_partition_lab_sends_writes_and_gives_no_verdict_before_they_have_failed() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    open_lab_and_guess(&browser, "#partition-lab", "No");
+    browser.click("#pause-clients");
+    browser.wait_for_text("#load", "The clients are paused.");
+    browser.wait_for_text("#waiting", "0");
+    let count_failures = || demo.counter("refused") + demo.counter("unknown");
+    let failures_before = count_failures();
+
+    press_guide_button(&browser, "Cut off");
+
+    browser.wait_for_text("#guide-title", "You guessed “No”, and that is right");
+    assert!(count_failures() > failures_before);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn the_isolated_leader_lab_keeps_the_fork_in_view() {
+    /// By then, a view that followed the end of the logs would have lost the fork.
+    const ENTRIES_AFTER_FORK: u64 = 16;
+
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    open_lab_and_guess(&browser, "#isolated-leader-lab", "Dropped");
+    wait_for_more_increments_on_the_page(&browser);
+    press_guide_button(&browser, "Cut off the leader");
+    browser.wait_until("document.querySelectorAll('.last-shared').length === 3");
+
+    let isolated = browser.eval("labRun.port");
+    let target = demo.counter("acknowledged") + ENTRIES_AFTER_FORK;
+    browser.wait_until(&format!("cluster.counter.acknowledged >= {target}"));
+
+    // The entry after the last shared one is from a different term on the isolated node.
+    let first_of_branches = browser.eval(&format!(
+        "['#node-{isolated}', '.node:not(#node-{isolated})']
+            .map(row => document.querySelector(`${{row}} .last-shared + .entry`).title.split(', '))"
+    ));
+    let old = &first_of_branches[0];
+    let new = &first_of_branches[1];
+    assert_eq!(old[0], new[0], "the index");
+    assert_ne!(old[1], new[1], "the term");
+    assert_has(old[2].as_str().unwrap(), "not committed");
+    assert!(!browser.text("#guide-title").contains("guessed"));
+    assert_fits_without_scrolling(&browser);
+
+    press_guide_button(&browser, "Heal the links");
+    browser.wait_for_text("#guide-title", "You guessed “Dropped”, and that is right");
+    let dropped = format!("#node-{isolated} .last-shared + .entry del:not([hidden]) small");
+    browser.wait_for_text(&dropped, old[1].as_str().unwrap());
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// Opens a lab, makes a guess, and returns the question.
+pub fn open_lab_and_guess(browser: &Browser, lab: &str, guess: &str) -> String {
+    browser.click(lab);
+    browser.wait_for_text("#guide-title", &browser.text(lab));
+    browser.click(&format!("#guesses [data-key='{guess}']"));
+    browser.text("#question")
+}
+
+/// Waits for a step of the introduction, and checks that it shows as many parts as its number says.
+#[track_caller]
+fn expect_step(browser: &Browser, number: usize) {
+    browser.wait_for_text("#guide-label", &format!("Introduction, {number} of 7"));
+    assert_eq!(visible_parts(browser), PARTS[..number]);
+    assert_fits_without_scrolling(browser);
+}
+
+fn visible_parts(browser: &Browser) -> Vec<&'static str> {
+    let mut parts = PARTS.to_vec();
+    parts.retain(|part| {
+        browser.eval(&format!("document.querySelector('{part}').checkVisibility()")) == true
+    });
+    parts
+}
