@@ -4,8 +4,8 @@
     cargo build --release
     tests/record_demo.py target/release/kvstore src/book/demo.gif
 
-Needs chromium, ffmpeg and the ports 8080 to 8082. The page looks best with the font Inter installed.
-The animation plays at the speed at which it was recorded.
+Needs chromium, ffmpeg and the ports 8080 to 8082. The animation plays at the speed at which it was
+recorded. It is cropped to the explanation and the nodes, and the README shows it without scaling.
 """
 
 import base64
@@ -18,16 +18,18 @@ import tempfile
 import time
 from pathlib import Path
 
-WIDTH = 1280
-HEIGHT = 800
+# The narrowest window in which each log is beside its node.
+WIDTH = 800
+HEIGHT = 900
 FRAMES_PER_SECOND = 10
 BYTES_MAX = 1_500_000
 
 # The script of the animation, in seconds.
-WARM_UP = 6
-BEFORE_CUT = 2
-WHILE_CUT_OFF = 6
-AFTER_HEAL = 4
+PAGE_LOAD = 2
+WARM_UP = 4
+BEFORE_CUT = 3
+WHILE_CUT_OFF = 5.5
+AFTER_HEAL = 6
 
 
 class Browser:
@@ -118,14 +120,14 @@ def running_demo(program, *options):
 
 
 def record(browser, address):
+    """Runs the lab, and returns the part of the window to keep, as ffmpeg's crop filter wants it."""
     browser.call("Emulation.setDeviceMetricsOverride",
                  width=WIDTH, height=HEIGHT, deviceScaleFactor=1, mobile=False)
-    # At this frame rate, sliding entries would be caught halfway.
-    browser.call("Emulation.setEmulatedMedia",
-                 features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
     browser.call("Page.navigate", url=address)
-    browser.watch(WARM_UP)
+    browser.watch(PAGE_LOAD)
     browser.evaluate("document.getElementById('isolated-leader-lab').click()")
+    browser.watch(WARM_UP)
+    browser.evaluate("document.querySelector('#guesses [data-key=Dropped]').click()")
     browser.watch(0.5)
 
     browser.call("Page.startScreencast", format="png")
@@ -135,8 +137,13 @@ def record(browser, address):
         browser.watch(seconds)
     browser.call("Page.stopScreencast")
 
+    guide = browser.evaluate("document.getElementById('guide').getBoundingClientRect().toJSON()")
+    bottom = browser.evaluate("document.getElementById('cluster').getBoundingClientRect().bottom")
+    return ":".join(str(round(pixels)) for pixels in
+                    [guide["width"], bottom - guide["top"], guide["left"], guide["top"]])
 
-def encode(frames, folder, output):
+
+def encode(frames, crop, folder, output):
     """Writes a GIF in which each frame stays for as long as it was on the screen."""
     playlist = []
     for number, ((shown_at, image), (replaced_at, _)) in enumerate(zip(frames, frames[1:])):
@@ -144,7 +151,7 @@ def encode(frames, folder, output):
         playlist.append(f"file {number}.png\nduration {replaced_at - shown_at:.3f}\n")
     (folder / "playlist").write_text("".join(playlist))
 
-    filters = (f"fps={FRAMES_PER_SECOND},split[a][b];[a]palettegen[palette];"
+    filters = (f"crop={crop},fps={FRAMES_PER_SECOND},split[a][b];[a]palettegen[palette];"
                "[b][palette]paletteuse=dither=none:diff_mode=rectangle")
     subprocess.run(["ffmpeg", "-loglevel", "error", "-y", "-f", "concat", "-i", folder / "playlist",
                     "-filter_complex", filters, output], check=True)
@@ -158,8 +165,8 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         with running_demo(program) as address:
             with contextlib.closing(Browser(Path(folder) / "profile")) as browser:
-                record(browser, address)
-        encode(browser.frames, Path(folder), output)
+                crop = record(browser, address)
+        encode(browser.frames, crop, Path(folder), output)
 
     size = os.path.getsize(output)
     print(f"{output}: {size} bytes, from {len(browser.frames)} frames")
