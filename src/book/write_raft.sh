@@ -90,11 +90,14 @@ run_stage() {
     build=$(mktemp -d target/write_raft.XXXXXX)
     trap 'rm -rf "$build"' EXIT
 
+    # rustup installs rustc here, but the directory is not in PATH until the next login.
+    PATH=$PATH:${HOME-}/.cargo/bin
+
     # With overflow checks, `index - 1` panics where it is wrong, and not somewhere later.
     rustc --edition 2024 --test -C opt-level=1 -C overflow-checks=on -o "$build/simulation" "$copy"
 
     if output=$(STAGE=$stage "$build/simulation" --nocapture --quiet 2>&1); then
-        echo "$title: passed"
+        echo "$title: passed${SEED:+, but only seed $SEED has run}"
     else
         printf '%s: not yet\n\n' "$title"
         report_failure "$output"

@@ -177,6 +177,20 @@ fn starting_needs_only_basic_programs() {
     output.expect(0, "Created my_raft/raft.rs, with 16 gaps. …", "");
 }
 
+/// With `CDPATH`, a plain `cd src/book` may enter the `src/book` of another directory.
+#[test]
+fn the_copy_is_made_in_this_checkout_whatever_cdpath_says() {
+    let learner = Learner::new();
+    let elsewhere = tempfile::tempdir().unwrap();
+    fs::create_dir_all(elsewhere.path().join("src/book")).unwrap();
+
+    let mut script = Command::new("bash");
+    script.args(["src/book/write_raft.sh", "start"]).current_dir(learner.checkout.path());
+    run(script.env("CDPATH", elsewhere.path()), "").success();
+
+    assert!(learner.copy_path().exists());
+}
+
 #[test]
 fn wrong_commands_are_explained() {
     let learner = Learner::new();
