@@ -248,7 +248,7 @@ fn a_raft_that_does_nothing_fails() {
 
 /// The real threads rely on each of these lines, although no guarantee of Figure 3 does.
 #[test]
-#[ignore = "compiles five simulations"]
+#[ignore = "compiles six simulations"]
 fn a_raft_that_is_safe_but_of_no_use_fails() {
     let third = read_book_file("third.rs");
     let without_timer = |method| {
@@ -258,6 +258,7 @@ fn a_raft_that_is_safe_but_of_no_use_fails() {
 
     let cases = [
         (without_timer("start_election"), "has not reset its timer"),
+        (without_timer("handle_request_vote"), "has not reset its timer"),
         (without_timer("handle_append_entries"), "has not reset its timer"),
         (third.replace("self.leader = leader;", ""), "whose field `leader` names"),
         (third.replace("reply_to: Some(sender)", "reply_to: None"), "its client gets no reply"),
