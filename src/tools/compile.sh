@@ -49,7 +49,8 @@ fi
 # or missing. Replace it by renaming, because a running server may be using the old file.
 triple=$(printf '%s\n' "$report" |
     sed -n 's|.*"executable":".*/target/\([^/"]*\)/release/kvstore".*|\1|p' | head -n 1)
-if [ -n "$triple" ]; then
+# The pattern also matches the usual path if the checkout itself is named "target".
+if [ -n "$triple" ] && [ "$triple" != target ]; then
     mkdir -p target/release || exit
     cp "target/$triple/release/kvstore" "$binary.$$" || exit
     mv -f "$binary.$$" "$binary" || exit

@@ -86,6 +86,17 @@ fn the_scripts_run_the_new_binary_if_cargo_builds_for_a_named_target() {
 }
 
 #[test]
+fn the_scripts_do_not_mistake_a_checkout_named_target_for_a_named_target() {
+    let scripts = folder_with_scripts();
+    make_binary_stale(scripts.path());
+    let cargo = r#"echo '{"executable":"/home/target/target/release/kvstore"}'"#;
+
+    let output = run_with_fake_cargo(&mut help_command(scripts.path()), cargo);
+
+    output.success();
+}
+
+#[test]
 fn the_scripts_build_a_checkout_inside_an_unrelated_workspace() {
     let workspace = tempfile::tempdir().unwrap();
     fs::write(workspace.path().join("Cargo.toml"), "[workspace]\n").unwrap();
