@@ -62,7 +62,11 @@ function currentLog(node) {
   for (const { raft: other } of otherNodes(node.port).filter(candidate => candidate.raft)) {
     const lastIndex = lastIndexOfTerm(other, log.term);
     log.last_index = Math.max(log.last_index, lastIndex);
-    log.commit_index = Math.max(log.commit_index, Math.min(other.commit_index, lastIndex));
+
+    // A leader that is cut off does not know what its successor has committed.
+    if (other.term === log.term) {
+      log.commit_index = Math.max(log.commit_index, Math.min(other.commit_index, lastIndex));
+    }
   }
   return log;
 }
