@@ -145,6 +145,9 @@ def record(browser, address):
 
 def encode(frames, crop, folder, output):
     """Writes a GIF in which each frame stays for as long as it was on the screen."""
+    # Frames may arrive out of order, and ffmpeg rejects a negative duration.
+    frames = sorted(frames)
+
     playlist = []
     for number, ((shown_at, image), (replaced_at, _)) in enumerate(zip(frames, frames[1:])):
         (folder / f"{number}.png").write_bytes(base64.b64decode(image))
