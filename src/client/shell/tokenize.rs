@@ -9,6 +9,10 @@
 //!
 //! An argument cannot span lines. If a quote is still open at the end of a line, its author may
 //! have meant the next lines as the rest of a value, so the shell must not execute them.
+//!
+//! A *stray* quote is one that its author forgot to escape, as in `'It's Monday`. It seems to close
+//! the argument, but text follows it directly. Such a line is always an error, and its quote counts
+//! as open unless the line clearly finishes the argument.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -98,7 +102,8 @@ fn next_arg<'a>(rest: &mut &'a [u8]) -> Result<Cow<'a, [u8]>, TokenizeError> {
 
 /// Like [`next_arg`], for an argument whose opening `quote` has already been removed.
 fn next_quoted_arg(rest: &mut &[u8], quote: u8) -> Result<Vec<u8>, TokenizeError> {
-    let unclosed = TokenizeError::UnclosedQuote { bytes_after: rest.len() };
+    let after_opening_quote = *rest;
+    let unclosed = TokenizeError::UnclosedQuote { bytes_after: after_opening_quote.len() };
 
     let mut arg = Vec::new();
     loop {
@@ -114,31 +119,47 @@ fn next_quoted_arg(rest: &mut &[u8], quote: u8) -> Result<Vec<u8>, TokenizeError
         }
     }
 
-    if rest.first().is_some_and(|next| !is_separator(next)) {
-        let is_open = is_open_after_stray_quote(rest, quote);
-        return Err(if is_open { unclosed } else { TokenizeError::TextAfterQuote });
+    let is_stray_quote = rest.first().is_some_and(|next| !is_separator(next));
+    if !is_stray_quote {
+        return Ok(arg);
     }
-    Ok(arg)
+
+    let is_finished = match quote {
+        b'"' => are_quotes_paired(rest),
+        _ => ends_after_apostrophes(after_opening_quote),
+    };
+    Err(if is_finished { TokenizeError::TextAfterQuote } else { unclosed })
 }
 
-/// Returns whether an argument seems to go on after its line, given the `rest` of the line after a
-/// `quote` that its author has forgotten to escape.
-fn is_open_after_stray_quote(mut rest: &[u8], quote: u8) -> bool {
-    // As in `'It's Monday`. An apostrophe has no partner, so look for a quote that ends a word.
-    if quote == b'\'' {
-        return !rest.split(is_separator).any(|word| word.ends_with(b"'"));
-    }
-
-    // As in `"She said "hello" and`. Double quotes come in pairs.
+/// Returns whether the `rest` of a line after a stray double quote closes every quote that it
+/// opens. That holds in `"She said "hello""`, but not in `"She said "hello" and`.
+fn are_quotes_paired(mut rest: &[u8]) -> bool {
     let mut is_open = false;
     while let Some(&byte) = rest.split_off_first() {
-        if byte == b'\\' {
-            next_escape(&mut rest, quote);
-        } else if byte == quote {
-            is_open = !is_open;
+        match byte {
+            b'\\' => _ = next_escape(&mut rest, b'"'),
+            b'"' => is_open = !is_open,
+            // This may open another argument.
+            b'\'' if !is_open => return false,
+            _ => {}
         }
     }
-    is_open
+    !is_open
+}
+
+/// Returns whether the `text` after an opening single quote ends with the closing one, and has only
+/// apostrophes before that, as in `'O'Brien'`. Counting would not do, because an apostrophe has no
+/// partner: `'It's Monday` has two quotes and is unfinished.
+fn ends_after_apostrophes(text: &[u8]) -> bool {
+    let Some(value) = text.trim_ascii_end().strip_suffix(b"'") else { return false };
+    let is_last_quote_escaped = value.ends_with(b"\\");
+
+    // An apostrophe follows a letter. Any other quote may open a quotation, as in `'She said 'hi'`.
+    let mut pieces_before_quotes = value.split(|&byte| byte == b'\'').rev().skip(1);
+    let has_only_apostrophes =
+        pieces_before_quotes.all(|piece| piece.last().is_some_and(u8::is_ascii_alphanumeric));
+
+    has_only_apostrophes && !is_last_quote_escaped
 }
 
 /// Removes the escape that follows a backslash, and returns the byte that it stands for. If no
@@ -237,7 +258,14 @@ mod tests {
             (r#"  SET "é" "Monday:"#, Some(11)),
             ("SET k 'It's Monday:", Some(7)),
             (r#"SET k "She said "hello" and \""#, Some(7)),
-            ("SET k 'It's Monday' EX 5", None),
+            ("SET k 'It's the boys' plan:", Some(7)),
+            ("SET k 'She said 'hello' and", Some(7)),
+            ("SET k 'She said 'hello'", Some(7)),
+            ("SET k '['a','b'", Some(7)),
+            (r"SET k 'It's the boys\'", Some(7)),
+            (r#"SET "a"b 'Monday:"#, Some(5)),
+            ("SET k 'It's O'Brien' ", None),
+            (r#"SET k "a"b"#, None),
             (r#"SET k "She said "hello"""#, None),
             (r#"PUT k She said "hello"#, None),
             ("GET it's", None),
@@ -248,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_closing_quote_must_end_its_argument() {
-        for line in [r#"PUT k "a"b"#, r#"GET 'x''y'"#] {
+        for line in [r#"PUT k "a"b"#, "GET 'O'Brien'"] {
             assert_eq!(split_args(line.as_bytes()), Err(TokenizeError::TextAfterQuote), "{line}");
         }
 
