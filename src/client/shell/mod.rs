@@ -48,8 +48,11 @@ enum LineOutcome {
 }
 
 /// Like [`ClientBuilder::connect`], but also succeeds if the server refuses all requests for now,
-/// for example because it is starting or needs a password. Each command then gets that error, as it
-/// does if there is no database to select, and the user can still type `AUTH`.
+/// for example because it is starting or needs a password. Each command then gets that refusal as
+/// its reply, with or without `--database`, and the user can still type `AUTH`.
+///
+/// This is public only because the `kvstore` program is a separate crate. It is not for others.
+#[doc(hidden)]
 pub fn connect(builder: &ClientBuilder) -> Result<Client> {
     let mut client = builder.build()?;
     tolerate_refusal(client.reconnect(SetupTime::BeforeRequest))?;
