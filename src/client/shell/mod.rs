@@ -156,10 +156,13 @@ fn run_command(
     }
 }
 
-/// Executes one line, and prints the error if it fails. An `Err` means that the command has
-/// succeeded, but its reply could not be written to standard output.
+/// Executes one line, and prints the error if it fails. Only two errors are returned instead:
+///
+/// - [`Error::Io`]: the command has succeeded, but its reply could not be printed.
+/// - [`Error::Usage`]: the server has rejected the password or database of the command line.
 fn execute_and_report(client: &mut Client, line: &[u8]) -> Result<LineOutcome> {
-    report_error(execute_line(client, line))
+    let result = execute_line(client, line);
+    report_error(client, result)
 }
 
 /// Like [`execute_and_report`], for a request that is already split into at least one argument. It
@@ -168,13 +171,16 @@ fn execute_request_and_report(client: &mut Client, args: &[&[u8]]) -> Result<Lin
     if args[0].eq_ignore_ascii_case(b"QUIT") {
         return Ok(LineOutcome::Quit);
     }
-    report_error(execute_request(client, args))
+    let result = execute_request(client, args);
+    report_error(client, result)
 }
 
-fn report_error(result: Result<LineOutcome>) -> Result<LineOutcome> {
+fn report_error(client: &Client, result: Result<LineOutcome>) -> Result<LineOutcome> {
     match result {
         Ok(outcome) => Ok(outcome),
         Err(Error::Io(error)) => Err(error.into()),
+        // `connect` could not check the options, because the server was starting or needed `AUTH`.
+        Err(error @ Error::Usage(_)) if !client.was_ever_set_up() => Err(error),
         Err(error) => {
             print_stderr(&format!("Error: {}", with_command_line_advice(&error.to_string())));
             Ok(LineOutcome::Failed)

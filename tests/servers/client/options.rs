@@ -114,6 +114,17 @@ fn a_database_is_selected_once_the_input_has_given_the_password() {
 }
 
 #[test]
+fn a_database_that_is_rejected_after_auth_exits_with_2() {
+    let server = Server::with_password("secret", &[]);
+    let address = server.address();
+
+    for (command, input) in [("AUTH secret", ""), ("", "AUTH secret\nPUT k v\n")] {
+        let output = run(&mut kvstore(format!("client -n 99 {address} {command}")), input);
+        output.expect(2, "", "Error: … rejected SELECT 99: DB index is out of range\n");
+    }
+}
+
+#[test]
 fn a_value_passes_through_stdin_and_stdout_unchanged() {
     let server = Server::start(&[]);
     let all_bytes: Vec<u8> = (0..=255).collect();

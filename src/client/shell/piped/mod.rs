@@ -395,6 +395,7 @@ impl<'a> Script<'a> {
                 self.is_output_closed = true;
                 LineOutcome::Succeeded
             }
+            Err(error @ Error::Usage(_)) => return Err(error),
             Err(error) => {
                 return Err(Error::Fatal(format!(
                     "cannot write to standard output, so the rest of the input was not executed: \
