@@ -357,3 +357,25 @@ fn select_stdin(timeout: Duration) -> io::Result<bool> {
     check_status(ready_count)?;
     Ok(ready_count > 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use super::super::signals::{SIGCONT, handle_continue_signal};
+    use super::*;
+
+    /// In raw mode, the handler asks which job is in the foreground. That call sets `errno` if
+    /// standard input is no terminal, as in continuous integration.
+    #[test]
+    fn a_signal_handler_leaves_errno_alone() {
+        IS_RAW.store(true, Ordering::SeqCst);
+        File::open("").expect_err("no file has an empty name");
+
+        handle_continue_signal(SIGCONT);
+
+        let error = io::Error::last_os_error();
+        IS_RAW.store(false, Ordering::SeqCst);
+        assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
+    }
+}
