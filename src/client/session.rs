@@ -10,8 +10,8 @@
 //! - **A transaction** begins at its first `WATCH` or `MULTI`, and cannot be restored. Every
 //!   command but `AUTH` is refused until the user ends it. Not even a `WATCH` starts over, because
 //!   it may be the second `WATCH` of a script that has not noticed the loss of the first.
-//!   But if the first `WATCH` itself fails, nothing has begun, so only `MULTI` is refused until a
-//!   `WATCH` succeeds.
+//! - **A first `WATCH` that fails** has begun nothing, so other commands are sent as usual. But
+//!   `MULTI` is refused until a `WATCH` succeeds, because it would not notice conflicts.
 //! - **The writes that `WAIT` refers to** are those of its own connection. On a new connection,
 //!   `WAIT` would report success without checking the earlier writes, so it is refused.
 //!
@@ -42,12 +42,14 @@ enum LossState {
     Reported,
 }
 
-/// A transaction that the user has tried to begin, and of which no server has anything.
+/// What remains of an attempt to begin a transaction, if the connection failed before any command
+/// was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailedBeginning {
-    /// Its first `WATCH` was not sent, or has got no reply.
+    /// The first `WATCH` was not sent, or has got no reply. This blocks `MULTI`.
     Watch,
-    /// The user has seen it fail, so it blocks nothing. A `DISCARD` for it still succeeds.
+    /// A user at the prompt has seen the error, so nothing is blocked. But the error may have asked
+    /// for a `DISCARD`, so that must still succeed.
     Forgotten,
 }
 
@@ -122,8 +124,8 @@ impl SessionState {
         self.transaction.as_ref().is_some_and(OpenTransaction::is_lost)
     }
 
-    /// Returns whether commands are refused because of a loss that the user has been told about,
-    /// and that has not affected any queued command.
+    /// Returns whether a transaction has lost its connection before a server accepted its `MULTI`,
+    /// and a command has already failed with that news. No queued command is missing then.
     pub(super) fn has_failed_beginning(&self) -> bool {
         let is_lost_before_multi = self.transaction.as_ref().is_some_and(|transaction| {
             transaction.loss == LossState::Reported && !transaction.is_multi_accepted

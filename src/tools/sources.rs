@@ -116,8 +116,8 @@ impl KeySource {
         Ok(server)
     }
 
-    /// Calls [`scan_keys`], and notes if another process may have replied to it or since the last
-    /// call. A check after the scan is not enough, because the client may be back at the first one.
+    /// Calls [`scan_keys`], and notes if the client has meanwhile reconnected to another process.
+    /// One check after the whole scan would miss a client that has gone from node A to B and back.
     pub(super) fn scan_keys(
         &mut self,
         cursor: &[u8],

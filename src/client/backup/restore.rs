@@ -283,11 +283,13 @@ impl Restore {
             return Ok(());
         }
 
-        // A refused key has not been replaced. It has not changed either, so it can be counted now.
-        let mut kept_reply = Response::Integer(0);
-        if !refused_keys.is_empty() {
-            kept_reply = client.request(&exists_request(&refused_keys))?;
-        }
+        // The first `EXISTS` has also counted refused keys, which were not replaced. They have not
+        // changed since, so a second `EXISTS` tells how many to subtract.
+        let kept_reply = if refused_keys.is_empty() {
+            Response::Integer(0)
+        } else {
+            client.request(&exists_request(&refused_keys))?
+        };
 
         match (exists_reply, kept_reply) {
             (&Response::Integer(existing), Response::Integer(kept)) if existing >= kept => {

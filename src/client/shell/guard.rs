@@ -87,7 +87,8 @@ impl ScriptGuard {
         line: &[u8],
         execute: impl FnOnce(&mut Client) -> Result<LineOutcome>,
     ) -> Result<LineOutcome> {
-        // This is decided last, because a user at the prompt may see the error before the `EXEC`.
+        // The transaction fails only now, and not at the misplaced command. If a user at the prompt
+        // sees that error in between, it is forgotten.
         if name == "EXEC" && self.has_misplaced_command {
             client.session.fail_transaction();
         }

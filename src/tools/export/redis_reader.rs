@@ -18,7 +18,7 @@ use crate::error::Result;
 /// Redis has a buffer of this size for each client anyway.
 const GROUP_BYTES_MIN: u64 = 16 * 1024;
 
-/// One group may take this fraction of the free memory. Redis needs more memory for a reply than
+/// One group may take the free memory divided by this. Redis needs more memory for a reply than
 /// its length, and other clients need some too.
 const FREE_MEMORY_DIVISOR: u64 = 4;
 

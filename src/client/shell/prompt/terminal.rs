@@ -90,7 +90,8 @@ impl EditingTerminal {
         Ok(line)
     }
 
-    /// Returns whether all of the last line was entered after an empty prompt had been shown.
+    /// Returns whether the user was shown an empty prompt while editing the last line. If so, none
+    /// of its text was pasted or typed ahead together with an earlier line.
     pub(super) fn was_line_begun_at_prompt(&self) -> bool {
         self.has_waited_on_empty_line
     }
