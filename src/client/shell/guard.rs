@@ -78,8 +78,8 @@ pub(super) struct ScriptGuard {
 
 impl ScriptGuard {
     /// Calls `execute` unless the command `name` must be held back, and records the outcome. `line`
-    /// is the whole command. An `Err` counts as a success: either only the printing of the reply has
-    /// failed, or the session is about to end.
+    /// is the whole command. An `Err` counts as a success: either only the printing of the reply
+    /// has failed, or the session is about to end.
     pub(super) fn execute(
         &mut self,
         client: &mut Client,
