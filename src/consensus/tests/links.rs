@@ -111,7 +111,7 @@ impl TestLink {
     }
 }
 
-/// The peer as the leader of [`FOLLOWER_TERM`].
+/// The peer as the leader, by default of [`FOLLOWER_TERM`].
 impl TestLink {
     /// Answers the next forwarded read with the read index `index`. Returns its read round, which
     /// is not confirmed yet.
@@ -120,12 +120,17 @@ impl TestLink {
         assert!(matches!(request, PeerRequest::Forward { wants_read: true, .. }), "{request:?}");
 
         let round = ReadRound { term: FOLLOWER_TERM, number: 5 };
+        self.reply_with_read_index(round, index);
+        round
+    }
+
+    /// Replies to the forwarded read in flight, as the leader of the term of `round`.
+    pub(super) fn reply_with_read_index(&mut self, round: ReadRound, index: Index) {
         self.reply(PeerReply::Forward(ForwardReply {
             term: round.term,
             read_index: Some(ReadIndex { round: round.number, index }),
             ..ForwardReply::default()
         }));
-        round
     }
 
     /// Replies to the forwarded write in flight that it is in the entry at `index`.

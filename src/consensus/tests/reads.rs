@@ -1,7 +1,9 @@
 //! What a linearizable read waits for (rules 8 and 9), on the leader and on a follower.
 
 use super::clients::{finish, prepare_linearizable_read, start_follower_read, write};
-use super::links::{FOLLOWER_TERM, commit_all, depose, elect, elected_leader, follower_of_node_2};
+use super::links::{
+    FOLLOWER_TERM, TestLink, commit_all, depose, elect, elected_leader, follower_of_node_2,
+};
 use super::*;
 use crate::command::operation::{Mutation, Operation, ResultKind};
 use crate::consensus::PendingBatch;
@@ -137,6 +139,30 @@ fn a_follower_holds_back_a_read_until_a_majority_has_confirmed_its_round() {
     confirm(&follower, round);
     let batch = client.result().expect("the round is confirmed");
     finish(&follower, batch).result().expect("nothing has interfered");
+}
+
+/// The old leader's index may be from before a write that the new leader has acknowledged.
+#[test]
+fn a_follower_asks_a_new_leader_again_if_its_round_was_never_confirmed() {
+    let (follower, mut old_link) = follower_of_node_2(&ModelDisk::default());
+    let client = start_follower_read(&follower);
+    old_link.give_read_index(FIRST_ID.index);
+    assert!(client.is_held_back());
+
+    let new_term = FOLLOWER_TERM + 1;
+    let mut new_link = TestLink::connect(&follower, leader_of(new_term));
+    follower.append(&append_request(new_term, FIRST_ID, FIRST_ID.index, &[])).expect("accepted");
+    wait_for("a second request for a read index", || {
+        assert!(!client.is_finished(), "the read has trusted the deposed leader's index");
+        new_link.try_receive()
+    });
+
+    let entry = put_entry(2, new_term, "k", "1");
+    let round = ReadRound { term: new_term, number: 1 };
+    new_link.reply_with_read_index(round, entry.index);
+    follower.append(&append_request(new_term, FIRST_ID, entry.index, &[entry])).expect("accepted");
+    confirm(&follower, round);
+    client.result().expect("the new leader's round is confirmed");
 }
 
 #[test]
