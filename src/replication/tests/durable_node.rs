@@ -102,12 +102,15 @@ impl DurableNode {
             panic!("{command} is not a data command");
         };
 
-        if let DataCommand::Get { key } = command {
-            return self.node.get(key, state, |_| ());
+        match command {
+            DataCommand::Get { key } => self.node.get(key, state, |_| ()),
+            DataCommand::Single(operation) => self.node.execute(&operation, state).map(drop),
+            _ => {
+                let (mutations, _combiner) = command.into_mutations();
+                let wants_results = true;
+                self.node.execute_many(&mutations, wants_results, state).map(drop)
+            }
         }
-        let (mutations, _combiner) = command.into_mutations();
-        let wants_results = true;
-        self.node.execute_many(&mutations, wants_results, state).map(drop)
     }
 
     fn parse(&self, request: &[u8]) -> Parser {
