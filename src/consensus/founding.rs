@@ -13,9 +13,8 @@
 //! reports to others until its next survey ends. The node creates the cluster after a complete
 //! survey if:
 //!
-//! 1. its roster is the same as after its previous survey,
-//! 2. every other founder has reported that roster too, and
-//! 3. it is the founder with the lowest address.
+//! 1. it is the founder with the lowest address, and
+//! 2. every other founder has reported the same roster.
 //!
 //! All founders are voters in the cluster's first log entry. So the first leader needs a majority
 //! of them, and so does the first write. The other nodes simply receive that entry from the leader.
@@ -26,13 +25,10 @@
 //! and Y both create a cluster, and that all nodes have the same seeds. Then each has asked at the
 //! other's address in its last survey.
 //!
-//! - *Each found the other there.* By condition 3 their rosters differ. By condition 1, Y reported
-//!   its own roster from the start of its last survey until it had a cluster. By condition 2 it
-//!   reported X's roster to X, so X asked before Y's last survey began. But likewise, Y asked
-//!   before X's last survey began. Both cannot be true.
+//! - *Each found the other there.* Then only one of them had the lowest address (condition 1).
 //! - *One of them, say X, found a process that ran before the other.* Then X's last survey began
-//!   before Y started. From then on, X reported a roster that lacks Y, or its cluster. So X cannot
-//!   have agreed with Y, and Y must have found a later process there, which is the next case.
+//!   before Y started. From then on, X reported a roster that lacks Y, or its cluster. So X never
+//!   agreed with Y (condition 2), and Y must have found a later process there, as in the next case.
 //! - *One of them, say Y, found a process that ran after the other.* By condition 2, every founder
 //!   already knew that process when it told Y that it had no cluster. So X had ended by then, and
 //!   no disk had its cluster. Nor can a late message bring it back: a node that has received any
@@ -53,7 +49,6 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::mem;
 
 use crate::config::MEMBERS_MAX;
 use crate::peers::survey::{Answer, Roster, Standing, SurveyReport};
@@ -89,21 +84,20 @@ impl Founding {
 
     /// Ends a survey, which must have begun after the previous call. `own` is this node's report.
     pub(super) fn decide(&mut self, own: &SurveyReport, answers: &[Answer]) -> Decision {
-        let previous_roster = mem::take(&mut self.roster);
+        self.roster.clear();
         let founders = match self.find_founders(own, answers) {
             Ok(founders) => founders,
             Err(reason) => return Decision::Wait(reason),
         };
         self.roster = founders.iter().map(|founder| founder.incarnation).collect();
 
-        let is_roster_stable = self.roster == previous_roster;
         let standing = self.standing();
         let all_agree = founders
             .iter()
             .all(|founder| founder.incarnation == own.incarnation || founder.standing == standing);
         let is_creator = founders[0].incarnation == own.incarnation;
 
-        if is_roster_stable && all_agree && is_creator {
+        if is_creator && all_agree {
             let voters =
                 founders.iter().map(|node| (node.incarnation.node_id, node.address.clone()));
             return Decision::Create(voters.collect());

@@ -32,7 +32,7 @@ use crate::raft::Membership;
 use crate::random::random_id;
 use crate::types::NodeId;
 
-/// The pause between two surveys of a node without a cluster. Creating one takes about three.
+/// The pause between two surveys of a node without a cluster. Creating one takes about two.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The longest that a survey waits for one address, and the longest pause between two surveys.

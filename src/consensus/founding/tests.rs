@@ -5,6 +5,8 @@
 //! between the last answer and the decision. Raft is reduced to its effect on a survey: a cluster
 //! can spread from a running member to any other node.
 
+use std::mem;
+
 use super::*;
 use crate::peers::identity::Incarnation;
 use crate::random::Random;
