@@ -205,6 +205,8 @@ impl Bootstrap {
 
     fn next_state(&self, members: &MemberList, links: &Links, uptime_ms: u64) -> BootstrapState {
         let mut late_copy = lock(&self.late_copy);
+        late_copy.exempt_empty_members(members);
+
         if !late_copy.sources.is_empty() {
             late_copy.update(members, links);
             let is_over = late_copy.sources.is_empty();

@@ -6,8 +6,9 @@
 //! batch from A reopens B's bootstrap, until A's initial sync is complete or A is forgotten.
 //!
 //! Only a *late source* can do that, or end the reopened bootstrap. It is a member that sends
-//! records before it has completed any sync, and is not bootstrapping itself. C is none, although
-//! it passes A's records on: its sync was complete long ago, and says nothing about A's data.
+//! records before it has completed any sync. C is none, although it passes A's records on: its sync
+//! was complete long ago, and says nothing about A's data. Nor is a member that started empty,
+//! because it has only this cluster's data and its own new writes.
 
 use std::collections::BTreeSet;
 
@@ -25,9 +26,9 @@ pub(super) struct LateCopy {
     pub(super) is_expected: bool,
     /// The late sources, until one of them has completed its sync.
     pub(super) sources: BTreeSet<NodeId>,
-    /// The members from before a restart. Their earlier syncs are not saved, so each would look
-    /// like a late source.
-    earlier_members: BTreeSet<NodeId>,
+    /// The members that are no late sources: those that were seen bootstrapping, and those from
+    /// before a restart, whose earlier syncs are not saved.
+    exempt_members: BTreeSet<NodeId>,
 }
 
 impl LateCopy {
@@ -35,7 +36,7 @@ impl LateCopy {
         LateCopy {
             is_expected: file.has_unanswered_seed,
             sources: file.late_sources.clone(),
-            earlier_members: saved.members.iter().map(|member| member.id).collect(),
+            exempt_members: saved.members.iter().map(|member| member.id).collect(),
         }
     }
 
@@ -46,12 +47,26 @@ impl LateCopy {
         members: &MemberList,
         links: &Links,
     ) -> bool {
-        if !self.is_expected || self.earlier_members.contains(&sender) {
+        if !self.is_expected || self.exempt_members.contains(&sender) {
             return false;
         }
 
-        let has_data = members.nodes().any(|node| node.id == sender && !node.is_bootstrapping);
-        has_data && !has_synced(sender, members, links) && self.sources.insert(sender)
+        let is_member = members.link_for_node(sender).is_some();
+        is_member && !has_synced(sender, members, links) && self.sources.insert(sender)
+    }
+
+    /// Notes the members that are bootstrapping. Call this after every handshake.
+    pub(super) fn exempt_empty_members(&mut self, members: &MemberList) {
+        if !self.is_expected {
+            return;
+        }
+
+        self.exempt_members.retain(|id| members.link_for_node(*id).is_some());
+        for node in members.nodes() {
+            if node.is_bootstrapping {
+                self.exempt_members.insert(node.id);
+            }
+        }
     }
 
     /// Drops the sources that this node need not wait for any more.
