@@ -6,13 +6,15 @@
 //!
 //! 1. A accepts no more writes. It tells a follower that a forwarded write was not appended, so the
 //!    follower keeps retrying it.
-//! 2. A waits until the writes that it has are committed, and their followers know.
+//! 2. A waits until its whole log is committed. It tells each follower that has forwarded one of
+//!    those writes.
 //! 3. A [resigns](crate::raft::resignation), and the others elect a successor.
 //! 4. A waits until the successor has reached the followers, which from then on forward to the
 //!    successor. Then A answers for a moment longer, for the requests that were already under way.
 //!
 //! If the remaining voters are no majority, as when all nodes are stopped at once, there can be no
-//! successor, and A stops after step 2.
+//! successor, and A stops after step 2. It skips that step too if so many have disconnected that
+//! nothing can be committed.
 //!
 //! All steps share one timeout. No acknowledged write is at risk if it expires, because each is
 //! already on a majority of the disks. A write that is still under way then ends as after a crash.
@@ -30,6 +32,10 @@ use crate::types::{Index, NodeId};
 /// How long a resigned leader waits for one answer of its successor, before it checks again that a
 /// majority of the voters is still there.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a resigned leader waits for the remaining followers once its successor has answered.
+/// A follower that takes longer is paused or far behind, and must not hold up the stop.
+pub(super) const SLOW_FOLLOWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a resigned leader keeps answering after the followers have turned to its successor.
 const LINGER_TIME: Duration = Duration::from_millis(200);
@@ -79,14 +85,17 @@ impl Consensus {
         let responsive_peers = self.inspect_replica(|replica| replica.responsive_peers());
         let followers = self.keep_connected(&responsive_peers);
 
+        // A voter that is slow but connected may still acknowledge the writes.
+        let can_commit = self.members().has_majority(|id| id == self.id || self.is_connected(id));
+
         self.with_proposer(|proposer| {
             proposer.seal_open_entry();
             let replica = &mut proposer.raft;
 
-            if !replica.is_leader() {
+            if !replica.is_leader() || !can_commit {
                 return HandoverStep::Stop;
             }
-            if !replica.has_finished_writes() {
+            if !replica.has_finished_writes(&followers) {
                 return HandoverStep::FinishWrites;
             }
             if !replica.members().has_majority(|id| followers.contains(&id)) {
@@ -102,33 +111,39 @@ impl Consensus {
     fn wait_for_successor(&self, resignation: &Resignation, deadline: Instant) {
         info!("resigned as the leader; waiting for the other nodes to elect a successor");
 
+        let mut first_answer_at = None;
         while !self.must_give_up(deadline) {
             let followers = self.keep_connected(&resignation.followers);
             if !self.members().has_majority(|id| followers.contains(&id)) {
                 return;
             }
 
-            // One of the followers is the successor itself, and this node takes its place in the
-            // count.
             let check_deadline = deadline.min(Instant::now() + SUCCESSOR_CHECK_INTERVAL);
-            if self.count_peers_beyond(resignation.last_index, check_deadline) >= followers.len() {
-                thread::sleep(LINGER_TIME);
-                return;
+            if let Some(reached) = self.count_peers_beyond(resignation.last_index, check_deadline) {
+                // The successor is one of `followers`. It does not count itself, but it does count
+                // this node, so the two numbers are equal once it has reached everyone.
+                let has_reached_all = reached >= followers.len();
+                let waited = first_answer_at.get_or_insert_with(Instant::now).elapsed();
+
+                if has_reached_all || waited >= SLOW_FOLLOWER_TIMEOUT {
+                    thread::sleep(LINGER_TIME);
+                    return;
+                }
             }
             thread::sleep(RETRY_DELAY);
         }
         warn!("stopping, although no new leader has reached all followers yet");
     }
 
-    /// Asks the leader how many of its peers have an entry after `index`. Returns 0 if no leader
-    /// has answered by `deadline`.
-    fn count_peers_beyond(&self, index: Index, deadline: Instant) -> usize {
+    /// Asks the leader how many of its peers have an entry after `index`. Returns `None` if no
+    /// leader has answered by `deadline`.
+    fn count_peers_beyond(&self, index: Index, deadline: Instant) -> Option<usize> {
         // The leader reports its peers' match indexes with every read index.
         match self.send_to_leader(&LeaderRequest::ReadIndex, deadline) {
             LeaderOutcome::Read { matched, .. } => {
-                matched.iter().filter(|match_index| **match_index > index).count()
+                Some(matched.iter().filter(|match_index| **match_index > index).count())
             }
-            _ => 0,
+            _ => None,
         }
     }
 

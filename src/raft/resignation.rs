@@ -18,15 +18,15 @@ use super::replica::Replica;
 use crate::types::NodeId;
 
 impl Replica {
-    /// Whether this node is a leader whose whole log is committed, and has told each responsive
-    /// peer about the commits that the peer's clients are waiting for.
-    pub fn has_finished_writes(&self) -> bool {
+    /// Whether this node is a leader whose whole log is committed, and none of `followers` is still
+    /// waiting to hear that a write which it has forwarded is committed.
+    pub fn has_finished_writes(&self, followers: &[NodeId]) -> bool {
         if !self.is_leader() || self.commit_index < self.log.last().index {
             return false;
         }
 
         for (&id, progress) in self.role.peers() {
-            if progress.awaited_commit.is_some() && self.is_recently_active(id) {
+            if progress.awaited_commit.is_some() && followers.contains(&id) {
                 return false;
             }
         }

@@ -65,6 +65,12 @@ impl TestLink {
         self.protocol.handle_replies(LINK_TIME_MS, &sent, vec![reply]).expect("a valid reply");
     }
 
+    /// Ends the link for good, as if the peer had exited.
+    pub(super) fn close(mut self, node: &TestNode) {
+        self.protocol.on_disconnect(Some(self.peer));
+        lock(&node.consensus.links).remove(&self.handle.link_id);
+    }
+
     /// Breaks the connection, which loses the reply to the request in flight, and connects again.
     pub(super) fn break_and_reconnect(&mut self) {
         self.protocol.on_disconnect(Some(self.peer));
