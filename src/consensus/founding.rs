@@ -7,11 +7,15 @@
 //!
 //! # The idea
 //!
-//! A node without data repeats a [survey](crate::peers::survey) of its seeds. The survey is
-//! *complete* if every address has answered, no node belongs to a cluster, and there are at least N
-//! nodes. These are the *founders*, and their incarnations are the node's *roster*, which it
-//! reports to others until its next survey ends. The node creates the cluster after a complete
-//! survey if:
+//! A node without data asks all its seeds what they are, again and again. Each round is a
+//! [survey](crate::peers::survey). A survey is *complete* if every address has answered, no node
+//! belongs to a cluster, and there are at least N nodes. These nodes are the *founders*.
+//!
+//! The node's *roster* lists the founders of its latest survey, and is empty if that survey was not
+//! complete. It names their incarnations, that is, their processes, so a founder that restarts
+//! makes it outdated. Every answer to a survey includes the roster of the node that answers.
+//!
+//! A node creates the cluster after a complete survey if:
 //!
 //! 1. it is the founder with the lowest address, and
 //! 2. every other founder has reported the same roster.
@@ -21,19 +25,23 @@
 //!
 //! # Why there is at most one cluster
 //!
-//! A survey takes time, and an answer can be outdated before the next one arrives. Suppose that X
-//! and Y both create a cluster, and that all nodes have the same seeds. Then each has asked at the
-//! other's address in its last survey.
+//! A survey takes time, and an answer can be outdated before the next one arrives. Suppose that the
+//! processes X and Y both create a cluster, and that all nodes have the same seeds. In its last
+//! survey, each has then asked at the other's address. It found either the other process, or a
+//! *predecessor* that ran there earlier, or a *successor* that ran there later. Up to swapping the
+//! names, there are three cases:
 //!
-//! - *Each found the other there.* Then only one of them had the lowest address (condition 1).
-//! - *One of them, say X, found a process that ran before the other.* Then X's last survey began
-//!   before Y started. From then on, X reported a roster that lacks Y, or its cluster. So X never
-//!   agreed with Y (condition 2), and Y must have found a later process there, as in the next case.
-//! - *One of them, say Y, found a process that ran after the other.* By condition 2, every founder
-//!   already knew that process when it told Y that it had no cluster. So X had ended by then, and
-//!   no disk had its cluster. Nor can a late message bring it back: a node that has received any
-//!   AppendEntries counts as joining, and a leader sends entries only after a first reply. X's
-//!   cluster was lost before Y's began.
+//! - *X found Y, and Y found X.* This is impossible: only one has the lowest address (condition 1).
+//! - *X found a predecessor of Y.* So X began its last survey before Y started, and never had Y in
+//!   its roster. What did Y find at X's address? Not X, whose roster would have differed (condition
+//!   2), and not a predecessor, because X was running before Y. That leaves the next case.
+//! - *Y found a successor of X.* Every founder had that successor in its roster (condition 2). So X
+//!   had already ended when each of them told Y that it had no cluster, and no disk had X's
+//!   cluster. It was lost before Y's began.
+//!
+//! A delayed message from X cannot bring that cluster back. A leader sends entries that an empty
+//! node can accept only after that node has replied to an AppendEntries. From that reply on, the
+//! node reports that it is joining, and no survey that reaches it is complete.
 //!
 //! No step relies on a clock or on anything that a founder has saved. A crash only ends a survey,
 //! and the next process is a new incarnation, on which all have to agree again.
@@ -46,7 +54,11 @@
 //! N empty nodes that see no survivor cannot know that there was a cluster, and create a new one.
 //! That happens if every listed node has lost its data, and the remaining members are not in the
 //! list. Nodes whose lists differ usually wait, by condition 2, but the argument does not cover
-//! them.
+//! them. Nor does it cover a host name that resolves to different nodes for each of them.
+//!
+//! If the creator loses its disk between its first AppendEntries and its first entry, the nodes
+//! that it has reached go on reporting that they are joining. No cluster is created until they are
+//! restarted, which the other nodes ask for.
 
 use std::collections::BTreeMap;
 
@@ -59,6 +71,7 @@ use crate::types::NodeId;
 pub(super) struct Founding {
     /// The value of `--bootstrap-expect`.
     expected: u16,
+    /// The founders of the latest survey, or none if it was not complete.
     roster: Roster,
 }
 
@@ -82,7 +95,8 @@ impl Founding {
         Standing::Empty { expected: Some(self.expected), roster: self.roster.clone() }
     }
 
-    /// Ends a survey, which must have begun after the previous call. `own` is this node's report.
+    /// Updates the roster from the `answers` to one survey, and decides what to do next. `own` is
+    /// this node's report. Surveys must not overlap: each begins after the previous call.
     pub(super) fn decide(&mut self, own: &SurveyReport, answers: &[Answer]) -> Decision {
         self.roster.clear();
         let founders = match self.find_founders(own, answers) {
@@ -91,23 +105,30 @@ impl Founding {
         };
         self.roster = founders.iter().map(|founder| founder.incarnation).collect();
 
-        let standing = self.standing();
-        let all_agree = founders
-            .iter()
-            .all(|founder| founder.incarnation == own.incarnation || founder.standing == standing);
-        let is_creator = founders[0].incarnation == own.incarnation;
+        let creator = founders[0];
+        let is_creator = creator.incarnation == own.incarnation;
+
+        // `own` was made before this survey, so it still has the previous roster.
+        let mut others = founders.iter().filter(|founder| founder.incarnation != own.incarnation);
+        let all_agree = others.all(|founder| self.has_same_roster(founder));
 
         if is_creator && all_agree {
-            let voters =
-                founders.iter().map(|node| (node.incarnation.node_id, node.address.clone()));
-            return Decision::Create(voters.collect());
+            let mut voters = Vec::new();
+            for founder in founders {
+                voters.push((founder.incarnation.node_id, founder.address.clone()));
+            }
+            return Decision::Create(voters);
         }
         Decision::Wait(format!(
             "all nodes have answered, and {} creates the cluster once each of them has reached the \
              others. If this persists, check that all have the same --peer list, and see what \
              their /readyz says",
-            founders[0].address
+            creator.address
         ))
+    }
+
+    fn has_same_roster(&self, report: &SurveyReport) -> bool {
+        matches!(&report.standing, Standing::Empty { roster, .. } if *roster == self.roster)
     }
 
     /// Returns the founders in the order of their addresses, or why the survey is not complete.
@@ -116,30 +137,20 @@ impl Founding {
         own: &'a SurveyReport,
         answers: &'a [Answer],
     ) -> Result<Vec<&'a SurveyReport>, String> {
+        let reports: Vec<&SurveyReport> =
+            answers.iter().filter_map(|answer| answer.report.as_ref().ok()).collect();
+
         // An existing cluster is the most useful thing to report, so look for one first.
-        let reports = answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-        for report in reports.clone() {
+        for report in &reports {
             check_has_no_cluster(report, own)?;
         }
         check_all_answered(answers)?;
-
-        // Several addresses may lead to one node, and some may lead to this one.
-        let mut by_id = BTreeMap::from([(own.incarnation.node_id, own)]);
-        for report in reports {
+        for report in &reports {
             self.check_same_expectation(report)?;
-
-            let known = *by_id.entry(report.incarnation.node_id).or_insert(report);
-            if known.incarnation != report.incarnation {
-                return Err(format!(
-                    "two processes have the node id {:016x}. If this persists, {} runs on a copied \
-                     data directory: restart it with an empty --data-dir",
-                    report.incarnation.node_id, report.address
-                ));
-            }
         }
 
         // Comparing the lengths first puts port 9999 before port 10000.
-        let mut founders: Vec<&SurveyReport> = by_id.into_values().collect();
+        let mut founders = distinct_nodes(own, &reports)?;
         founders.sort_by_key(|&founder| (founder.address.len(), &founder.address));
 
         check_distinct_addresses(&founders)?;
@@ -147,7 +158,8 @@ impl Founding {
         Ok(founders)
     }
 
-    /// A node without the option has no roster, so it could never agree.
+    /// Fails if the node has another `--bootstrap-expect`, or none. Without the option, it would
+    /// never report a roster.
     fn check_same_expectation(&self, report: &SurveyReport) -> Result<(), String> {
         match report.standing {
             Standing::Empty { expected, .. } if expected != Some(self.expected) => Err(format!(
@@ -175,6 +187,28 @@ impl Founding {
         }
         Ok(())
     }
+}
+
+/// Returns one report for each node, including this one. Several addresses may lead to one node,
+/// and some may lead to this one.
+fn distinct_nodes<'a>(
+    own: &'a SurveyReport,
+    reports: &[&'a SurveyReport],
+) -> Result<Vec<&'a SurveyReport>, String> {
+    let mut by_id = BTreeMap::from([(own.incarnation.node_id, own)]);
+
+    for &report in reports {
+        let id = report.incarnation.node_id;
+        let first_report = by_id.entry(id).or_insert(report);
+        if first_report.incarnation != report.incarnation {
+            return Err(format!(
+                "two processes have the node id {id:016x}. If this persists, {} runs on a copied \
+                 data directory: restart it with an empty --data-dir",
+                report.address
+            ));
+        }
+    }
+    Ok(by_id.into_values().collect())
 }
 
 fn check_has_no_cluster(report: &SurveyReport, own: &SurveyReport) -> Result<(), String> {
