@@ -26,6 +26,7 @@ use crate::error::{Error, Result};
 use crate::locks::lock;
 use crate::log_limiter::LogLimiter;
 use crate::peers::handler::PeerHandler;
+use crate::peers::identity::Incarnation;
 use crate::peers::membership::data_loss_reason;
 use crate::peers::survey::{Answer, Roster, Standing, Survey, SurveyReport};
 use crate::raft::Membership;
@@ -151,18 +152,22 @@ impl Consensus {
     }
 
     /// Sends this member's report to the seeds at which no other member is connected. `responders`
-    /// holds the node that last answered at each seed, which may be another name for a member.
+    /// holds the process that last answered at each seed, which may be another name for a member.
+    /// A node id would not do, because a member that moves takes its id to the new address.
     fn survey_vacant_seeds(
         &self,
         own: &SurveyReport,
         timeout: Duration,
-        responders: &mut BTreeMap<String, NodeId>,
+        responders: &mut BTreeMap<String, Incarnation>,
     ) {
         let links = self.peer_handles();
         let mut vacant = Vec::new();
         for seed in &self.configuration.replication.seeds {
             let is_taken = match responders.get(seed) {
-                Some(&id) => id == self.id || self.is_connected(id),
+                Some(&responder) => {
+                    responder == own.incarnation
+                        || links.iter().any(|link| link.connected_incarnation() == Some(responder))
+                }
                 None => *seed == own.address,
             };
             let has_link =
@@ -177,8 +182,8 @@ impl Consensus {
         for answers_of_seed in answers.chunk_by(|left, right| left.seed == right.seed) {
             let [Answer { seed, report: Ok(report) }] = answers_of_seed else { continue };
 
-            let id = report.incarnation.node_id;
-            let is_new_responder = responders.insert(seed.clone(), id) != Some(id);
+            let previous = responders.insert(seed.clone(), report.incarnation);
+            let is_new_responder = previous != Some(report.incarnation);
             if is_new_responder && is_of_another_cluster(report, own) {
                 warn!("the --peer address {seed} belongs to another cluster; see its /readyz");
             }

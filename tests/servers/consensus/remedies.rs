@@ -3,10 +3,13 @@
 //! The remedies of a removed node are in `removal.rs`, and those after the loss of a majority are
 //! in `survivors.rs`.
 
+use std::fs;
+use std::path::PathBuf;
+
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, assert_has, assert_ok, find_forget_command, kvstore, poll,
-    query, readiness, recommended_seed, replication_field, run, wait_for_peers, wait_for_reply,
-    wait_for_text, wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, Node, RaftCluster, assert_has, assert_ok, find_forget_command, free_port,
+    kvstore, poll, query, readiness, recommended_seed, replication_field, run, wait_for_peers,
+    wait_for_reply, wait_for_text, wait_until_not_ready, wait_until_ready,
 };
 
 /// All three nodes run, but one more failure would stop the cluster.
@@ -83,6 +86,27 @@ fn an_empty_first_node_refuses_writes_after_its_removal_and_both_remedies_work()
     assert_eq!(query(first, "GET name"), "Dylan");
 }
 
+/// The member that used to answer at the seed address is still connected, but somewhere else.
+#[test]
+fn an_empty_node_refuses_writes_at_the_address_that_a_member_has_left() {
+    let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    cluster.put("name", "Dylan");
+
+    // A restarted node surveys its seeds before its links have connected.
+    cluster[1].restart();
+    cluster.wait_until_ready();
+
+    let old_port = cluster[0].port;
+    cluster[0].kill();
+    cluster[0].port = free_port();
+    cluster[0].seeds = vec![cluster[1].address()];
+    cluster[0].restart();
+    cluster.wait_until_ready();
+
+    let newcomer = Node::raft().on_port(old_port).start();
+    wait_until_not_ready(&newcomer, "possible data loss");
+}
+
 #[test]
 fn nodes_that_all_wait_to_join_create_a_cluster_with_the_recommended_option() {
     let mut cluster = RaftCluster::founders(2, &[FAST_ELECTIONS]);
@@ -140,16 +164,129 @@ fn a_first_node_with_a_damaged_directory_rejoins() {
     let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
     cluster.put("name", "Dylan");
     cluster[0].kill();
-    std::fs::write(cluster[0].directory().join("node"), "damaged").unwrap();
+    fs::write(cluster[0].directory().join("node"), "damaged").unwrap();
 
     let failure = run(&mut cluster[0].command_with(&[]), "").stderr;
     assert_has(failure, "an empty --data-dir and the --peer address of a member");
 
+    rejoin_empty(&mut cluster, 0);
+    assert_eq!(query(&cluster[0], "GET name"), "Dylan");
+}
+
+#[test]
+fn a_member_with_a_corrupt_segment_is_removed_and_rejoins() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    corrupt_first_node(&mut cluster);
+
+    let advice = run(&mut cluster[0].command_with(&[]), "").stderr;
+    assert_has(&advice, "an empty --data-dir and the --peer address of a member");
+    let command = find_forget_command(&advice).expect("the advice names the node's id");
+
+    wait_for_reply(&cluster[1], &command, "OK");
     cluster[0].seeds = vec![cluster[1].address()];
     cluster[0].restart_empty();
-    let command =
-        poll("the node names its old id", || find_forget_command(&readiness(&cluster[0])));
-    wait_for_reply(&cluster[0], &command, "OK");
     cluster.wait_until_ready();
     assert_eq!(query(&cluster[0], "GET name"), "Dylan");
+}
+
+#[test]
+fn a_member_that_may_not_salvage_its_log_gets_the_data_from_the_others() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    corrupt_first_node(&mut cluster);
+
+    let advice = run(&mut cluster[0].command_with(&["--salvage"]), "").stderr;
+    assert_has(advice, "an empty --data-dir instead, and with their addresses as --peer");
+
+    rejoin_empty(&mut cluster, 0);
+    assert_eq!(query(&cluster[0], "GET name"), "Dylan");
+}
+
+#[test]
+fn a_node_that_was_stopped_while_joining_continues_with_a_seed() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    cluster.put("name", "Dylan");
+
+    // Keep the leader's term, and tear the first entry, which has the creator's address.
+    let creator = cluster[0].address();
+    let node = &mut cluster[2];
+    node.kill();
+    let log = fs::read(log_path(node)).unwrap();
+    fs::write(log_path(node), &log[..offset_of(&creator, &log)]).unwrap();
+
+    node.seeds.clear();
+    let advice = run(&mut node.command_with(&[]), "").stderr;
+    assert_has(&advice, "stopped while joining");
+    assert_has(&advice, "pass one of them with --peer");
+
+    node.seeds = vec![creator];
+    node.restart();
+    wait_until_ready(node);
+    assert_eq!(query(node, "GET name"), "Dylan");
+}
+
+#[test]
+fn a_diverged_node_is_backed_up_and_rejoins() {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=everysec"]);
+    let witness = cluster.leader();
+    let others = [(witness + 1) % 3, (witness + 2) % 3];
+    let earlier_logs = others.map(|index| fs::read(log_path(&cluster[index])).unwrap());
+    cluster.put("order", "paid");
+    cluster.wait_until_converged();
+
+    // A power loss takes the write from the other two, which then go on without the witness.
+    cluster[witness].set_paused(true);
+    for (index, log) in others.into_iter().zip(earlier_logs) {
+        cluster[index].kill();
+        fs::write(log_path(&cluster[index]), log).unwrap();
+    }
+    cluster.start_stopped();
+    wait_for_reply(&cluster[others[0]], "SET name Dylan", "OK");
+    cluster[witness].set_paused(false);
+
+    let advice = wait_until_not_ready(&cluster[witness], "Raft log has diverged");
+    assert_has(advice, "`kvstore export --stale`, then restart it with an empty --data-dir");
+    let mut export = kvstore(format!("export {} --stale", cluster[witness].address()));
+    assert_has(run(&mut export, "").success(), "paid");
+
+    rejoin_empty(&mut cluster, witness);
+    assert_eq!(query(&cluster[witness], "GET name"), "Dylan");
+}
+
+/// Restarts a node with an empty directory and the others as its seeds. Then removes its old id, as
+/// its `/readyz` says.
+fn rejoin_empty(cluster: &mut RaftCluster, index: usize) {
+    let mut seeds: Vec<String> = cluster.nodes.iter().map(Node::address).collect();
+    seeds.remove(index);
+
+    let node = &mut cluster[index];
+    node.seeds = seeds;
+    node.restart_empty();
+
+    let command = poll("the node names its old id", || find_forget_command(&readiness(&*node)));
+    wait_for_reply(&*node, &command, "OK");
+    cluster.wait_until_ready();
+}
+
+/// Stores the key `name`, kills the first node, and flips a byte of that key in its log.
+fn corrupt_first_node(cluster: &mut RaftCluster) {
+    // Damage to the last entry would pass for a torn write.
+    cluster.put("name", "Dylan");
+    cluster.put("order", "paid");
+    cluster.wait_until_converged();
+    cluster[0].kill();
+
+    let path = log_path(&cluster[0]);
+    let mut log = fs::read(&path).unwrap();
+    let offset = offset_of("Dylan", &log);
+    log[offset] ^= 0xFF;
+    fs::write(path, log).unwrap();
+}
+
+/// Returns the path of the node's first log segment.
+fn log_path(node: &Node) -> PathBuf {
+    node.directory().join("0000000001.raftlog")
+}
+
+fn offset_of(text: &str, log: &[u8]) -> usize {
+    log.windows(text.len()).position(|bytes| bytes == text.as_bytes()).expect("the log has it")
 }
