@@ -100,20 +100,34 @@ pub fn run_until_stopped(
 /// `--bootstrap-expect` does. Call this before [`ServerOptions::into_configuration`].
 ///
 /// Otherwise the first node has no seeds, and creates a cluster whenever its directory is empty.
+/// That is left as it is if the user starts the first node by hand, and no other node has a
+/// directory yet. There is then no cluster to rejoin, and the others may never be started.
 pub fn expect_all_nodes(options: &mut ServerOptions, settings: &mut Settings) {
     let (Some(count), Some(port)) = (options.nodes, options.only) else { return };
     let configuration = &mut options.configuration;
     if !configuration.raft.is_on {
         return;
     }
-    settings.bootstrap_expect.get_or_insert(count);
 
     // `into_configuration` gives all other nodes their seeds.
     if port == configuration.port {
-        for peer_port in (port..port.saturating_add(count)).skip(1) {
-            configuration.replication.seeds.push(format!("localhost:{peer_port}"));
+        let other_ports = (port..port.saturating_add(count)).skip(1);
+        let is_started_by_hand = env::var_os(SUPERVISOR_PID_VAR).is_none();
+        let has_others = other_ports.clone().any(|other| has_directory(configuration, other));
+        if is_started_by_hand && !has_others && settings.bootstrap_expect.is_none() {
+            return;
+        }
+
+        for other in other_ports {
+            configuration.replication.seeds.push(format!("localhost:{other}"));
         }
     }
+    settings.bootstrap_expect.get_or_insert(count);
+}
+
+/// Returns whether the node on `port` has a subdirectory in the local cluster's data directory.
+fn has_directory(configuration: &Configuration, port: u16) -> bool {
+    configuration.data_dir.as_ref().is_some_and(|parent| parent.join(port.to_string()).exists())
 }
 
 /// Fails if any of the ports is in use. Some nodes of an earlier cluster may still be running, and

@@ -124,12 +124,7 @@ fn the_option_needs_raft_and_seeds() {
 fn the_first_node_of_a_local_cluster_rejoins_after_it_has_lost_its_directory() {
     let first_port = free_ports(3);
     let directory = TempDir::new().unwrap();
-    let start = |port: u16| {
-        let options = format!("--nodes 3 --raft {FAST_ELECTIONS} --only {port} --data-dir");
-        let mut command = kvstore(format!("server {first_port} {options}"));
-        command.arg(directory.path());
-        Server::spawn(command).expect("the node starts")
-    };
+    let start = |port| start_local_node(first_port, port, &directory);
     let [first, second, third] = [0, 1, 2].map(|offset| start(first_port + offset));
     for node in [&first, &second, &third] {
         wait_until_ready(node);
@@ -143,4 +138,24 @@ fn the_first_node_of_a_local_cluster_rejoins_after_it_has_lost_its_directory() {
 
     let _others = [start(first_port + 1), start(first_port + 2)];
     wait_for_reply(&first, "GET name", "Dylan");
+}
+
+#[test]
+fn a_local_cluster_that_is_started_by_hand_serves_before_all_its_nodes_run() {
+    let first_port = free_ports(3);
+    let directory = TempDir::new().unwrap();
+
+    let first = start_local_node(first_port, first_port, &directory);
+    wait_for_reply(&first, "SET name Dylan", "OK");
+
+    let second = start_local_node(first_port, first_port + 1, &directory);
+    wait_for_reply(&second, "GET name", "Dylan");
+}
+
+/// Starts only the node on `port` of a local cluster of three.
+fn start_local_node(first_port: u16, port: u16, directory: &TempDir) -> Server {
+    let options = format!("--nodes 3 --raft {FAST_ELECTIONS} --only {port} --data-dir");
+    let mut command = kvstore(format!("server {first_port} {options}"));
+    command.arg(directory.path());
+    Server::spawn(command).expect("the node starts")
 }
