@@ -16,6 +16,9 @@ use crate::types::Index;
 /// How long to wait for the node to catch up. This leaves time for a leader election.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What a node says in `not_ready` once its leader's log contradicts its own.
+const DIVERGED: &str = "Raft log has diverged";
+
 /// The check for a normal export: the node must be able to serve all of the cluster's data.
 /// Returns what is missing, or `None` if nothing is.
 pub(crate) fn check_fully_synced(client: &mut Client) -> Result<Option<String>> {
@@ -72,7 +75,17 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo) -> Result<String> {
     let port = info_field(&server, "tcp_port").unwrap_or_default();
     let data_dir = info_field(&persistence, "data_dir").unwrap_or_default();
 
-    let reason = if log.entries_missing > 0 {
+    let force_new_cluster = format!(
+        "run `kvstore server {port} --raft --data-dir {data_dir} --force-new-cluster`, restart it \
+         as usual, and export again"
+    );
+
+    let reason = if log.has_diverged {
+        format!(
+            "because the log diverged before this node learned whether they are committed. To \
+             include them, stop this node, {force_new_cluster}"
+        )
+    } else if log.entries_missing > 0 {
         "which this node has not received yet: try again later, or export from another node"
             .to_string()
     } else if log.durable_index < log.last_index {
@@ -82,9 +95,7 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo) -> Result<String> {
     } else {
         format!(
             "because only a leader knows whether they are committed. Start the other nodes, and \
-             export again. If those nodes are lost for good, stop this one, run `kvstore server \
-             {port} --raft --data-dir {data_dir} --force-new-cluster`, restart it as usual, and \
-             export again"
+             export again. If those nodes are lost for good, stop this one, {force_new_cluster}"
         )
     };
     Ok(reason)
@@ -98,21 +109,31 @@ struct RaftLogInfo {
     applied_index: Index,
     /// How many entries the leader has committed beyond this node's `commit_index`.
     entries_missing: u64,
+    /// Whether the node has stopped following the leader, whose log contradicts its own.
+    has_diverged: bool,
 }
 
 impl RaftLogInfo {
     fn parse(section: &str) -> Result<Self> {
+        let not_ready = info_field(section, "not_ready").unwrap_or_default();
+
         Ok(RaftLogInfo {
             last_index: required_number(section, "raft_last_index")?,
             durable_index: required_number(section, "raft_durable_index")?,
             commit_index: required_number(section, "raft_commit_index")?,
             applied_index: required_number(section, "raft_applied_index")?,
             entries_missing: required_number(section, "raft_entries_missing")?,
+            has_diverged: not_ready.contains(DIVERGED),
         })
     }
 
     /// Returns the index of the last entry that the node either has or has heard of.
     fn highest_known_index(&self) -> Index {
+        // A diverged node is exported for what only it has. It will never get the leader's entries.
+        if self.has_diverged {
+            return self.last_index;
+        }
+
         let leader_commit_index = self.commit_index + self.entries_missing;
         leader_commit_index.max(self.last_index)
     }
