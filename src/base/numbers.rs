@@ -4,6 +4,8 @@
 //! format the sum. Redis replies `0.3`, whereas `f64` arithmetic gives `0.30000000000000004`. To
 //! avoid such rounding errors, sums are computed in *fixed-point* arithmetic where possible.
 
+use std::fmt::Display;
+
 use crate::error::{Error, Result};
 
 /// How many digits after the decimal point are kept. Redis prints as many.
@@ -22,6 +24,12 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     }
 
     std::str::from_utf8(bytes).ok()?.parse().ok()
+}
+
+/// Formats a count for a message, as in `1 key` and `2 keys`. `noun` must have a plural in `s`.
+pub(crate) fn format_count<N: Display + From<u8> + PartialEq>(count: N, noun: &str) -> String {
+    let ending = if count == N::from(1) { "" } else { "s" };
+    format!("{count} {noun}{ending}")
 }
 
 /// Builds Redis's error for an argument or a stored value that is not a valid integer.

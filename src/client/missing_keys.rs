@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::numbers::format_count;
+
 /// How many keys an error message lists by name.
 const LISTED_KEYS_MAX: usize = 10;
 
@@ -40,7 +42,7 @@ impl MissingKeys {
             if group.count > group.examples.len() {
                 names.push_str(", …");
             }
-            format!("{} keys, {names}: {reason}", group.count)
+            format!("{}, {names}: {reason}", format_count(group.count, "key"))
         })
     }
 }

@@ -13,6 +13,7 @@ use crate::client::missing_keys::MissingKeys;
 use crate::client::{Client, Response, with_hint};
 use crate::error::{Error, Result};
 use crate::glob::PATTERN_BYTES_MAX;
+use crate::numbers::format_count;
 
 /// The most bytes of a prefix that fit into a pattern, if each is escaped and a `*` follows.
 const PATTERN_PREFIX_BYTES_MAX: usize = (PATTERN_BYTES_MAX - 1) / 2;
@@ -33,7 +34,7 @@ pub fn run(client: Client, prefix: &[u8]) -> Result<u64> {
         }
         Err(error) => format!("could not finish: {error}"),
     };
-    Err(Error::Fatal(format!("deleted {} keys, but {problem}", deletion.deleted)))
+    Err(Error::Fatal(format!("deleted {}, but {problem}", format_count(deletion.deleted, "key"))))
 }
 
 /// A deletion in progress.

@@ -65,7 +65,8 @@ pub(super) fn check_log_applied(client: &mut Client) -> Result<Option<String>> {
     }
 
     let reason = unapplied_reason(client, &log)?;
-    Ok(Some(format!("the last {unapplied} entries of the log, {reason}")))
+    let entries = if unapplied == 1 { "entry".into() } else { format!("{unapplied} entries") };
+    Ok(Some(format!("the last {entries} of the log, {reason}")))
 }
 
 /// Explains why the node has not applied the end of the log, and what the user can do about it.

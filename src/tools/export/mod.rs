@@ -40,6 +40,7 @@ use crate::client::backup::{BackupWriter, PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMA
 use crate::client::missing_keys::MissingKeys;
 use crate::client::server_info::{EvictionCounter, info, info_field, request_ok};
 use crate::error::{Error, Result};
+use crate::numbers::format_count;
 use crate::options::ExportOptions;
 use completeness::{check_fully_synced, check_log_applied};
 use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases};
@@ -141,8 +142,8 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
     }
 
     let seconds = started_at.elapsed().as_secs_f64();
-    let count = backup.key_count();
-    let _ = writeln!(io::stderr(), "{SUMMARY_PREFIX}{count} keys in {seconds:.1}{SUMMARY_SUFFIX}");
+    let keys = format_count(backup.key_count(), "key");
+    let _ = writeln!(io::stderr(), "{SUMMARY_PREFIX}{keys} in {seconds:.1}{SUMMARY_SUFFIX}");
     Ok(missing)
 }
 

@@ -114,7 +114,7 @@ fn a_trace_follows_one_write_through_two_nodes() {
     node.connect().assert_reply("PUT name Dylan\n", "OK\n");
 
     node.wait_for_log(" acknowledged ");
-    peer.wait_for_log("merged 1 records from a peer");
+    peer.wait_for_log("merged 1 record from a peer");
     node.wait_for_log("replied with 3 bytes");
     let log = node.log();
 

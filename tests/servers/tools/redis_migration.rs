@@ -43,7 +43,7 @@ fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
 
     // An export can also be limited to one database.
     let one_database = export(&source, "--database 3");
-    one_database.expect(0, "…in database 3.…", "exported 1 keys in …");
+    one_database.expect(0, "…in database 3.…", "exported 1 key in …");
     assert_eq!(one_database.stdout.matches("\r\nSET\r\n").count(), 1);
 }
 
@@ -58,7 +58,7 @@ fn an_export_from_redis_keeps_expiries_and_reports_skipped_keys() {
     );
 
     let exported = export_from(redis.port);
-    exported.expect(1, "…", "…exported 2 keys in…It is missing 1 keys, 'list': …");
+    exported.expect(1, "…", "…exported 2 keys in…It is missing 1 key, 'list': …");
 
     // The backup itself records that it is incomplete, so the restore fails too.
     let (server, mut connection) = start_and_connect(&[]);
@@ -85,7 +85,7 @@ fn a_redis_replica_is_exported_only_while_it_is_in_sync() {
     let mut connection = RawConnection::connect(replica.port);
     connection.check(&format!("REPLICAOF 127.0.0.1 {} -> +OK", master.port));
     wait_until("the replica is in sync", || connection.info("master_link_status") == "up");
-    export_from(replica.port).expect(0, "…blue…", "exported 1 keys…");
+    export_from(replica.port).expect(0, "…blue…", "exported 1 key…");
 }
 
 /// Replies count towards Redis's `maxmemory`. An export that asked for many values at once would
@@ -185,7 +185,7 @@ fn an_export_without_the_servers_time_reports_the_keys_that_expire() {
 
     let exported = export_from(redis.port);
 
-    exported.expect(1, "…Ada…", "exported 1 keys…It is missing 1 keys, 'session': …TIME…");
+    exported.expect(1, "…Ada…", "exported 1 key…It is missing 1 key, 'session': …TIME…");
     assert!(!exported.stdout.contains("session"), "{}", exported.stdout);
 }
 
