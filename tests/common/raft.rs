@@ -10,6 +10,8 @@
 //! ```
 
 use std::ops::{Index, IndexMut};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use kvstore::client::{Client, SILENCE_TIMEOUT};
@@ -37,13 +39,15 @@ impl RaftCluster {
         RaftCluster::from_nodes((0..count).map(|_| Node::raft().with(options)))
     }
 
-    /// Like [`RaftCluster::start`], but gives each node its own machine in a virtual [`Network`]
-    /// and its own [`Tmpfs`]. Without the privileges for that, the nodes run on the host.
-    pub fn on_machines(count: usize, options: &[&str]) -> RaftCluster {
-        let network = Network::create(count).map(Arc::new);
-        RaftCluster::from_nodes((0..count).map(|index| {
+    /// Starts one voter for each of `programs`, on its own machine in a virtual [`Network`] and
+    /// with its own [`Tmpfs`]. Without the privileges for that, the nodes run on the host.
+    pub fn on_machines(programs: &[&Path], options: &[&str]) -> RaftCluster {
+        let network = Network::create(programs.len()).map(Arc::new);
+
+        RaftCluster::from_nodes(programs.iter().enumerate().map(|(index, program)| {
             let tmpfs = if network.is_some() { Tmpfs::mount(DISK_MIB) } else { None };
-            Node::raft().with(options).on_machine(&network, index).on_tmpfs(tmpfs)
+            let node = Node::raft().with(options).with_program(Command::new(program));
+            node.on_machine(&network, index).on_tmpfs(tmpfs)
         }))
     }
 

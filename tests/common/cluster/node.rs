@@ -144,7 +144,7 @@ impl Node {
     pub fn on_machine(mut self, network: &Option<Arc<Network>>, index: usize) -> Node {
         let Some(network) = network else { return self };
 
-        self.program = network.run_on(index, binary());
+        self.program = network.run_on(index, Path::new(self.program.get_program()));
         self.machine = Some((Arc::clone(network), index));
 
         let advertise = format!("--advertise={}:{}", host(index), self.port);
