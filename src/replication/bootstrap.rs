@@ -170,8 +170,10 @@ impl Bootstrap {
     /// This is narrower than [`Self::is_needed`]. When all nodes of a new cluster start together,
     /// none of them has a source. They stop saying that they are bootstrapping once they have heard
     /// from each other, so their empty syncs count and they need not wait for a timeout.
+    /// A [late copy](super::late_copy) is never announced.
     pub(super) fn is_announced(&self, members: &MemberList, links: &Links, uptime_ms: u64) -> bool {
-        if !self.is_needed() {
+        let is_late_copy = !lock(&self.late_copy).sources.is_empty();
+        if !self.is_needed() || is_late_copy {
             return false;
         }
         has_pending_seed(members, uptime_ms) || has_unsynced_source(members, links)

@@ -9,6 +9,11 @@
 //! records before it has completed any sync. C is none, although it passes A's records on: its sync
 //! was complete long ago, and says nothing about A's data. Nor is a member that started empty,
 //! because it has only this cluster's data and its own new writes.
+//!
+//! B does not tell its peers that it is bootstrapping again. A may have given up on B too, and be
+//! waiting for B's writes. The sync of a bootstrapping node does not count, so each would wait for
+//! the other. The price is that a new node which reaches B but not A can become ready with only the
+//! part that B has.
 
 use std::collections::BTreeSet;
 
