@@ -93,8 +93,8 @@ impl Consensus {
                     self.try_to_found(&own);
                     FOUNDING_INTERVAL
                 }
-                // A cluster of one empty node has nothing to protect, and may be the mistake.
-                Standing::Member(_) if !self.is_alone_and_empty() => {
+                // A cluster that may itself be the mistake must not stop another one.
+                Standing::Member(_) if !self.may_be_second_cluster() => {
                     self.survey_vacant_seeds(&own, timeout, &mut responders);
                     timeout / 2
                 }
@@ -226,11 +226,15 @@ impl Consensus {
         }
 
         // A node that has data or other members keeps serving: the asker's seed may be a typo.
-        let may_be_mistake = self.has_created_own_cluster() && self.is_alone_and_empty();
-        if may_be_mistake && is_of_another_cluster(asker, &own) {
+        if self.may_be_second_cluster() && is_of_another_cluster(asker, &own) {
             self.stop_serving(data_loss_reason(&asker.address));
         }
         Ok(own)
+    }
+
+    /// Whether this node looks like a member that has lost its data and created a new cluster.
+    fn may_be_second_cluster(&self) -> bool {
+        self.has_created_own_cluster() && self.is_alone_and_empty()
     }
 
     /// Returns what this node says about itself. Fails if it is not listening yet.

@@ -105,6 +105,20 @@ fn the_only_voter_does_not_wait_for_a_dead_seed_when_it_stops() {
     assert!(!log.contains("may be missing"), "{log}");
 }
 
+/// The remaining member has no keys yet, but it accepts writes, so the other node must not.
+#[test]
+fn the_last_member_of_an_empty_cluster_keeps_its_seed_from_leading_a_second_one() {
+    let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    wait_for_reply(&cluster[1], &format!("PEER FORGET {}", cluster[0].address()), "OK");
+
+    // The default election timeout gives the member time to call, even on a busy machine.
+    cluster[0].options = vec!["--raft".into()];
+    cluster[0].restart_empty();
+
+    wait_until_not_ready(&cluster[0], "possible data loss");
+    wait_for_reply(&cluster[1], "SET k v", "OK");
+}
+
 #[test]
 fn the_option_needs_raft_and_seeds() {
     for (node, complaint) in [
