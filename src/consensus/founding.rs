@@ -12,8 +12,8 @@
 //! belongs to a cluster, and there are at least N nodes. These nodes are the *founders*.
 //!
 //! The node's *roster* lists the founders of its latest survey, and is empty if that survey was not
-//! complete. It names their incarnations, that is, their processes, so a founder that restarts
-//! makes it outdated. Every answer to a survey includes the roster of the node that answers.
+//! complete. A roster names processes (*incarnations*) and not just node ids, so it is outdated as
+//! soon as a founder restarts. A node that answers a survey includes its own roster in the answer.
 //!
 //! A node creates the cluster after a complete survey if:
 //!
@@ -25,40 +25,45 @@
 //!
 //! # Why there is at most one cluster
 //!
-//! A survey takes time, and an answer can be outdated before the next one arrives. Suppose that the
-//! processes X and Y both create a cluster, and that all nodes have the same seeds. In its last
-//! survey, each has then asked at the other's address. It found either the other process, or a
-//! *predecessor* that ran there earlier, or a *successor* that ran there later. Up to swapping the
-//! names, there are three cases:
+//! A survey takes time, and an answer can be outdated before the next one arrives. Suppose that all
+//! nodes have the same seeds, and that the processes X and Y both create a cluster. In its last
+//! survey, X has then asked at Y's address, and Y at X's. Each found either the other process, or a
+//! *predecessor* that ran at that address earlier, or a *successor* that ran there later. There are
+//! three cases, and three more with X and Y swapped:
 //!
 //! - *X found Y, and Y found X.* This is impossible: only one has the lowest address (condition 1).
 //! - *X found a predecessor of Y.* So X began its last survey before Y started, and never had Y in
-//!   its roster. What did Y find at X's address? Not X, whose roster would have differed (condition
-//!   2), and not a predecessor, because X was running before Y. That leaves the next case.
-//! - *Y found a successor of X.* Every founder had that successor in its roster (condition 2). So X
-//!   had already ended when each of them told Y that it had no cluster, and no disk had X's
-//!   cluster. It was lost before Y's began.
+//!   its roster. Then Y cannot have found X, because their rosters would have differed (condition
+//!   2). Nor can Y have found a predecessor of X, because X was running before Y started. So Y
+//!   found a successor of X, which is the next case.
+//! - *Y found a successor of X.* Every founder reported a roster with that successor (condition 2),
+//!   so every founder answered Y after X had ended. They all answered that they had no cluster. So
+//!   no disk had X's cluster any more: it was lost before Y created the new one.
 //!
-//! A delayed message from X cannot bring that cluster back. A leader sends entries that an empty
-//! node can accept only after that node has replied to an AppendEntries. From that reply on, the
-//! node reports that it is joining, and no survey that reaches it is complete.
+//! A delayed message from X cannot bring the lost cluster back. An empty node can accept entries
+//! only if they start at the beginning of the log, and a leader sends those only after the node has
+//! replied to an AppendEntries. From that reply on, the node reports that it is joining, so no
+//! survey that reaches it is complete.
 //!
-//! No step relies on a clock or on anything that a founder has saved. A crash only ends a survey,
-//! and the next process is a new incarnation, on which all have to agree again.
+//! The argument does not rely on a clock, or on anything that a founder has saved. If a founder
+//! crashes, it returns as a new incarnation, and the founders have to agree on a new roster.
 //!
-//! Once all founders stay connected, they have the same roster after one survey each, and the next
-//! survey of the one with the lowest address creates the cluster.
+//! Once all founders stay connected, they have the same roster after one survey each. The founder
+//! with the lowest address then creates the cluster after its next survey.
 //!
 //! # What is left out
 //!
 //! N empty nodes that see no survivor cannot know that there was a cluster, and create a new one.
 //! That happens if every listed node has lost its data, and the remaining members are not in the
-//! list. Nodes whose lists differ usually wait, by condition 2, but the argument does not cover
-//! them. Nor does it cover a host name that resolves to different nodes for each of them.
+//! list.
 //!
-//! If the creator loses its disk between its first AppendEntries and its first entry, the nodes
-//! that it has reached go on reporting that they are joining. No cluster is created until they are
-//! restarted, which the other nodes ask for.
+//! The argument assumes that the seeds lead every node to the same addresses. They may not, if the
+//! `--peer` lists differ, or if a host name resolves differently on each node. The rosters then
+//! usually differ too, and the nodes wait (condition 2), but that is not guaranteed.
+//!
+//! The creator may lose its disk after its first AppendEntries, but before it has sent any entry.
+//! The nodes that it has reached then go on reporting that they are joining, and no cluster is
+//! created until they are restarted. The other nodes tell the operator to do that.
 
 use std::collections::BTreeMap;
 
@@ -158,8 +163,8 @@ impl Founding {
         Ok(founders)
     }
 
-    /// Fails if the node has another `--bootstrap-expect`, or none. Without the option, it would
-    /// never report a roster.
+    /// Fails if the sender of `report` has a different `--bootstrap-expect`, or none. A node
+    /// without the option never reports a roster.
     fn check_same_expectation(&self, report: &SurveyReport) -> Result<(), String> {
         match report.standing {
             Standing::Empty { expected, .. } if expected != Some(self.expected) => Err(format!(
@@ -189,8 +194,8 @@ impl Founding {
     }
 }
 
-/// Returns one report for each node, including this one. Several addresses may lead to one node,
-/// and some may lead to this one.
+/// Returns one report for each node, including this node. `reports` may have duplicates, because
+/// several addresses can lead to the same node.
 fn distinct_nodes<'a>(
     own: &'a SurveyReport,
     reports: &[&'a SurveyReport],
@@ -246,7 +251,8 @@ fn check_all_answered(answers: &[Answer]) -> Result<(), String> {
     ))
 }
 
-/// The voters of the new cluster dial each other at these addresses. `founders` must be sorted.
+/// Fails if two founders advertise the same address, because the others could then dial only one of
+/// them. `founders` must be sorted by address.
 fn check_distinct_addresses(founders: &[&SurveyReport]) -> Result<(), String> {
     for pair in founders.windows(2) {
         if pair[0].address == pair[1].address {

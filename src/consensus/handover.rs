@@ -2,22 +2,22 @@
 //!
 //! Follower B forwards an `INCR` to leader A, and A exits before it replies. B cannot know whether
 //! A had appended the write, so B's client is told `outcome unknown`. After a crash, that cannot be
-//! helped. In a rolling restart it can, if A stays until no follower needs it:
+//! helped. But in a graceful stop, A can stay until no follower needs it any more:
 //!
 //! 1. A accepts no more writes. It tells a follower that a forwarded write was not appended, so the
 //!    follower keeps retrying it.
-//! 2. A waits until its whole log is committed. It tells each follower that has forwarded one of
-//!    those writes.
+//! 2. A waits until its whole log is committed. It also waits until each follower has been told
+//!    that the writes which it forwarded are committed.
 //! 3. A [resigns](crate::raft::resignation), and the others elect a successor.
 //! 4. A waits until the successor has reached the followers, which from then on forward to the
 //!    successor. Then A answers for a moment longer, for the requests that were already under way.
 //!
 //! If the remaining voters are no majority, as when all nodes are stopped at once, there can be no
-//! successor, and A stops after step 2. It skips that step too if so many have disconnected that
-//! nothing can be committed.
+//! successor, and A stops after step 2. If they are no majority even together with A, nothing can
+//! be committed, and A skips step 2 as well.
 //!
-//! All steps share one timeout. No acknowledged write is at risk if it expires, because each is
-//! already on a majority of the disks. A write that is still under way then ends as after a crash.
+//! All steps share one timeout. If it expires, a write that is still under way ends as it would
+//! after a crash. An acknowledged write is not at risk: it is already on a majority of the disks.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -120,8 +120,8 @@ impl Consensus {
 
             let check_deadline = deadline.min(Instant::now() + SUCCESSOR_CHECK_INTERVAL);
             if let Some(reached) = self.count_peers_beyond(resignation.last_index, check_deadline) {
-                // The successor is one of `followers`. It does not count itself, but it does count
-                // this node, so the two numbers are equal once it has reached everyone.
+                // `followers` includes the successor, but not this node. `reached` includes this
+                // node, but not the successor. So they are equal once everyone has been reached.
                 let has_reached_all = reached >= followers.len();
                 let waited = first_answer_at.get_or_insert_with(Instant::now).elapsed();
 

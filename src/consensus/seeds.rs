@@ -5,13 +5,16 @@
 //! - **Before this node has a cluster**, and only with `--bootstrap-expect`, it passes the answers
 //!   to [`Founding`], which decides whether to create one. The links meanwhile ask to join, as
 //!   those of any new node do.
-//! - **Afterwards**, it keeps asking the seeds at which no member is connected. Node A created the
-//!   cluster, so it runs without `--peer`. If A loses its disk, it creates a second cluster, and no
-//!   link dials A once its old id has been removed. But B still lists A as a seed. B's report tells
-//!   A that a cluster exists, and A stops serving before its first election.
+//! - **Once this node has a cluster**, it keeps asking the *vacant* seeds: the addresses at which
+//!   it is not connected to any member.
 //!
-//! The second case depends on timing. If no member that lists A reaches it before that election, A
-//! serves, and it goes on serving once it has data. Only `--bootstrap-expect` rules that out.
+//! The second purpose protects a cluster that runs without `--bootstrap-expect`. Node A created
+//! such a cluster, so it has no `--peer`. A loses its disk, and the operator removes its old id, so
+//! no link dials A any more. When A starts again, it creates a second cluster. But member B still
+//! lists A as a seed. B's survey tells A that a cluster exists, and A stops serving.
+//!
+//! This works only if the survey arrives in time. Otherwise A elects itself and accepts writes, and
+//! a node with data keeps serving. Only `--bootstrap-expect` rules that out.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -33,7 +36,7 @@ use crate::raft::Membership;
 use crate::random::random_id;
 use crate::types::NodeId;
 
-/// The pause between two surveys of a node without a cluster. Creating one takes about two.
+/// The pause between the surveys of a node without a cluster. Founding takes about two surveys.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The longest that a survey waits for one address, and the longest pause between two surveys.
@@ -82,7 +85,8 @@ impl Consensus {
     /// The thread `raft-seeds`.
     pub(super) fn run_surveys(&self) {
         // A node that creates a cluster by mistake waits three election timeouts before it leads.
-        // An attempt that times out and the pause after it take half of that.
+        // A survey that times out, plus the pause after it, takes at most half of that time, so the
+        // next survey is still early enough.
         let timeout = self.configuration.raft.election_timeout.min(SURVEY_TIMEOUT_MAX);
         let mut responders = BTreeMap::new();
 
@@ -129,13 +133,14 @@ impl Consensus {
 
     pub(super) fn found_cluster(&self, voters: &[(NodeId, String)]) {
         // A lone founder has asked nobody, like a node without `--peer`, so it needs the same
-        // safeguards. Those apply to a cluster that has its creator's id.
+        // safeguards. It gets them by giving the cluster its own id: see `has_created_own_cluster`.
         let cluster_id = if voters.len() == 1 { self.id } else { random_id() };
         let voters: Vec<(NodeId, &str)> =
             voters.iter().map(|(id, address)| (*id, address.as_str())).collect();
         let members = Membership::with_voters(cluster_id, &voters);
 
-        // A leader's first AppendEntries sets `joining_cluster_id` under the same lock.
+        // A leader may have reached this node since the survey. Its AppendEntries sets
+        // `joining_cluster_id` with the replica locked, so it cannot come between these two steps.
         let is_created = self.change_replica(|replica| {
             let is_empty =
                 replica.members().nodes.is_empty() && self.joining_cluster_id.get().is_none();
@@ -151,9 +156,11 @@ impl Consensus {
         }
     }
 
-    /// Sends this member's report to the seeds at which no other member is connected. `responders`
-    /// holds the process that last answered at each seed, which may be another name for a member.
-    /// A node id would not do, because a member that moves takes its id to the new address.
+    /// Sends this member's report to the vacant seeds.
+    ///
+    /// A seed may be a second name for a member's address. To recognize that, `responders` holds
+    /// the process that last answered at each seed. It cannot hold just the node id: a member that
+    /// moves keeps its id, and its old address would never count as vacant.
     fn survey_vacant_seeds(
         &self,
         own: &SurveyReport,
@@ -177,7 +184,8 @@ impl Consensus {
             }
         }
 
-        // A name with several addresses is asked every time, because it can gain another.
+        // Remember the responder only for a seed with a single IP address. A name with several
+        // stays vacant, because a new node can appear behind it at any time.
         let answers = self.survey(own, &vacant, timeout);
         for answers_of_seed in answers.chunk_by(|left, right| left.seed == right.seed) {
             let [Answer { seed, report: Ok(report) }] = answers_of_seed else { continue };
@@ -190,7 +198,7 @@ impl Consensus {
         }
     }
 
-    /// Asks `seeds`, and turns the report of a node that this one may not talk to into a failure.
+    /// Asks `seeds`. If this node may not talk to a responder, its answer counts as a failure.
     fn survey(&self, own: &SurveyReport, seeds: &[&str], timeout: Duration) -> Vec<Answer> {
         let password = self.configuration.passwords.first.as_deref();
         let mut answers = Survey { own, password, timeout, threads: &self.threads }.ask(seeds);
@@ -241,7 +249,8 @@ impl Consensus {
     fn own_report(&self) -> Result<SurveyReport> {
         let identity = lock(&self.member_list).identity.clone();
 
-        // Read the roster first. The report claims that this node was still empty when it had it.
+        // Read the roster before checking for a cluster. `Empty` with a roster promises that this
+        // node still had no cluster after it had made that roster.
         let mut standing = match &*lock(&self.founding.founding) {
             Some(founding) => founding.standing(),
             None => Standing::Empty { expected: None, roster: Roster::new() },
