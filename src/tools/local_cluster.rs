@@ -25,10 +25,10 @@ mod temporary_data;
 
 use std::ffi::OsString;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, io, process, thread};
+use std::{env, fs, io, process, thread};
 
 use crossbeam_channel::{Receiver, Sender, never, select_biased, unbounded};
 
@@ -38,6 +38,7 @@ use self::node_processes::{NodeOutput, NodeProcesses, ProcessEvent, SUPERVISOR_P
 use self::output::Output;
 use self::temporary_data::TemporaryData;
 use crate::config::{Configuration, Settings};
+use crate::durability::segment::SegmentName;
 use crate::error::{Error, Result};
 use crate::locks::{poll, spawn};
 use crate::options::ServerOptions;
@@ -100,8 +101,8 @@ pub fn run_until_stopped(
 /// `--bootstrap-expect` does. Call this before [`ServerOptions::into_configuration`].
 ///
 /// Otherwise the first node has no seeds, and creates a cluster whenever its directory is empty.
-/// That is left as it is if the user starts the first node by hand, and no other node has a
-/// directory yet. There is then no cluster to rejoin, and the others may never be started.
+/// That is left as it is if the user starts the first node by hand, and no other node has ever
+/// heard from a leader. There is then no cluster to rejoin, and the others may never be started.
 pub fn expect_all_nodes(options: &mut ServerOptions, settings: &mut Settings) {
     let (Some(count), Some(port)) = (options.nodes, options.only) else { return };
     let configuration = &mut options.configuration;
@@ -113,8 +114,8 @@ pub fn expect_all_nodes(options: &mut ServerOptions, settings: &mut Settings) {
     if port == configuration.port {
         let other_ports = (port..port.saturating_add(count)).skip(1);
         let is_started_by_hand = env::var_os(SUPERVISOR_PID_VAR).is_none();
-        let has_others = other_ports.clone().any(|other| has_directory(configuration, other));
-        if is_started_by_hand && !has_others && settings.bootstrap_expect.is_none() {
+        let has_cluster = other_ports.clone().any(|other| has_raft_state(configuration, other));
+        if is_started_by_hand && !has_cluster && settings.bootstrap_expect.is_none() {
             return;
         }
 
@@ -125,9 +126,29 @@ pub fn expect_all_nodes(options: &mut ServerOptions, settings: &mut Settings) {
     settings.bootstrap_expect.get_or_insert(count);
 }
 
-/// Returns whether the node on `port` has a subdirectory in the local cluster's data directory.
-fn has_directory(configuration: &Configuration, port: u16) -> bool {
-    configuration.data_dir.as_ref().is_some_and(|parent| parent.join(port.to_string()).exists())
+/// Returns whether the node on `port` has written anything to its Raft log, which it first does
+/// when it hears from a leader. If its directory cannot be read, the safe answer is that it has.
+fn has_raft_state(configuration: &Configuration, port: u16) -> bool {
+    let Some(parent) = &configuration.data_dir else { return false };
+
+    let directory = parent.join(port.to_string());
+    directory.exists() && has_records(&directory).unwrap_or(true)
+}
+
+/// Returns whether any segment in `directory` is longer than its header. This reads only the sizes
+/// of the files, because a running node may have locked the directory.
+fn has_records(directory: &Path) -> io::Result<bool> {
+    for file in fs::read_dir(directory)? {
+        let file = file?;
+        let Some(segment) = SegmentName::parse(&file.file_name().to_string_lossy()) else {
+            continue;
+        };
+
+        if file.metadata()?.len() > segment.kind.header_bytes() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Fails if any of the ports is in use. Some nodes of an earlier cluster may still be running, and

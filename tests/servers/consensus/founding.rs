@@ -167,6 +167,16 @@ fn a_local_cluster_that_is_started_by_hand_serves_before_all_its_nodes_run() {
     wait_for_reply(&second, "GET name", "Dylan");
 }
 
+#[test]
+fn a_local_node_that_is_still_waiting_does_not_hold_up_the_first_one() {
+    let first_port = free_ports(3);
+    let directory = TempDir::new().unwrap();
+
+    let second = start_local_node(first_port, first_port + 1, &directory);
+    let _first = start_local_node(first_port, first_port, &directory);
+    wait_for_reply(&second, "SET name Dylan", "OK");
+}
+
 /// Starts only the node on `port` of a local cluster of three.
 fn start_local_node(first_port: u16, port: u16, directory: &TempDir) -> Server {
     let options = format!("--nodes 3 --raft {FAST_ELECTIONS} --only {port} --data-dir");
