@@ -19,7 +19,7 @@ const INTRODUCTION = [
   {
     title: "One node leads",
     text: leader => `${leader.port} is the leader, and it alone decides the order of the writes. `
-      + "The other two are followers, and copy what it sends them over these links.",
+      + "The other two are followers. They pass their clients' writes on to it, and copy its decisions.",
     reveals: ["roles"],
   },
   {

@@ -69,8 +69,8 @@ function entrySteps(later, appended) {
     }
   }
 
-  const sentence = `The leader adds the write to its log, as entry ${formatIndex(index)}. It is not `
-    + "committed yet, so the client must wait.";
+  const sentence = `The leader adds the write to its log, as entry ${formatIndex(index)}. It could `
+    + "still be lost, so the client must wait until it is committed.";
   steps.push(progressStep(appended, appended, PROGRESS.appended, `adds ${formatIndex(index)}`, sentence));
 
   for (const port of holders) {
