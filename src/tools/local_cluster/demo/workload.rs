@@ -248,13 +248,16 @@ impl Demo {
         if !self.configuration.raft.is_on {
             return Err(Error::refused("only Raft mode records the path of a write"));
         }
-        if !self.workload.is_paused.load(Ordering::Relaxed) {
-            return Err(Error::refused("pause the clients first, so that the write is alone"));
-        }
 
         // The page takes the next entry in the log for this write's, so no other may be under way.
+        // The wait can take seconds, in which the viewer may resume the clients.
+        let is_paused = || self.workload.is_paused.load(Ordering::Relaxed);
         let count_in_flight = || lock(&self.workload.tally).count(AttemptOutcome::InFlight);
-        if poll(SETTLE_TIMEOUT, count_in_flight, |count| *count == 0) > 0 {
+        let in_flight = poll(SETTLE_TIMEOUT, count_in_flight, |count| *count == 0 || !is_paused());
+        if !is_paused() {
+            return Err(Error::refused("pause the clients first, so that the write is alone"));
+        }
+        if in_flight > 0 {
             return Err(Error::refused("earlier writes are still waiting; try again in a moment"));
         }
 

@@ -23,7 +23,9 @@ use std::net::TcpStream;
 use serde_json::json;
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
-use crate::common::{RawConnection, Server, http, run_client, signal, temp_file_with, wait_until};
+use crate::common::{
+    RawConnection, Server, assert_has, http, run_client, signal, temp_file_with, wait_until,
+};
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
 #[test]
@@ -59,6 +61,29 @@ fn a_node_without_fault_injection_has_no_trace() {
     let server = Server::start(&[]);
 
     http::check(server.port, "GET /trace -> 404 …--enable-fault-injection");
+}
+
+/// Among other writes, the page would replay the wrong entry.
+#[test]
+#[ignore = "starts a demo"]
+fn a_single_write_that_still_waits_is_given_up_when_the_clients_resume_in_ci() {
+    let demo = RunningDemo::start("");
+    let leader = demo.leader();
+    let follower = demo.ports.into_iter().find(|port| *port != leader).unwrap();
+    demo.post(&format!("/nodes/{follower}/pause"));
+    demo.post("/clients/resume");
+
+    // From then on, the last write to the paused node always has seconds left to wait.
+    wait_until("a write has timed out", || demo.counter("unknown") > 0);
+    demo.post("/clients/pause");
+
+    let mut connection = RawConnection::connect(demo.page_port);
+    connection.send(format!("POST /clients/write/{leader} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    let waiting = demo.counter("waiting");
+    wait_until("one more write has ended", || demo.counter("waiting") < waiting);
+    demo.post("/clients/resume");
+
+    assert_has(http::read_response(&mut connection, "POST").text(), "pause the clients first");
 }
 
 #[test]
