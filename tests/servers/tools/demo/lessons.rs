@@ -91,6 +91,23 @@ fn the_partition_lab_sends_writes_and_gives_no_verdict_before_they_have_failed()
 
 #[test]
 #[ignore = "drives a browser"]
+fn in_eventual_mode_requests_that_time_out_do_not_answer_the_partition_lab() {
+    let Some((browser, _demo)) = open_demo_page("--eventual") else { return };
+    press_guide_button(&browser, "Cut off");
+    browser.wait_for_text("#guide-title", "The answer is “Yes”");
+
+    let answer_after_timeouts = browser.run(
+        "for (const attempt of cluster.counter.recent) {
+             attempt.outcome = 'unknown';
+         }
+         return labRun.lab.findAnswer(labRun.trial)?.answer ?? 'none yet';",
+    );
+
+    assert_eq!(answer_after_timeouts, "none yet");
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn the_isolated_leader_lab_keeps_the_fork_in_view() {
     /// By then, a view that followed the end of the logs would have lost the fork.
     const ENTRIES_AFTER_FORK: u64 = 16;

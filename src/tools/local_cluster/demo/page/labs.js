@@ -118,6 +118,12 @@ function findWhetherAcknowledged({ port, firstAttempt }) {
       + "same number, and only one of the two counts will survive.";
     return { answer: "Yes", reason };
   }
+
+  // Without Raft, a request fails only if the machine is too busy. That does not answer the question.
+  if (!isRaftMode()) {
+    return undefined;
+  }
+
   const others = formatList(otherNodes(port).map(node => node.port));
   const reason = `A write is acknowledged only once a majority has it, and ${port} reaches no other node. So `
     + `its clients wait, and get an error. ${others} are a majority, and carry on without it.`;
