@@ -335,7 +335,7 @@ fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) 
 /// Returns the word that a title such as "8080 and 8081 are down" has for the node on `port`.
 fn stated_fault(title: &str, port: u16) -> Option<&str> {
     let (_, rest) = title.split_once(&port.to_string())?;
-    let mut words = rest.split([' ', ',']).skip_while(|word| !["is", "are"].contains(word));
+    let mut words = rest.split([' ', ',', ';']).skip_while(|word| !["is", "are"].contains(word));
     words.nth(1)
 }
 

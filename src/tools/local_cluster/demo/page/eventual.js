@@ -19,8 +19,8 @@ function explainEventualCluster() {
   }
   return {
     title: "Nothing is broken",
-    text: "No increment has been lost since the last fault. That takes a write to a node whose copy is out "
-      + "of date.",
+    text: "No increment has been lost since the last fault. Increments are lost only when a node counts on "
+      + "from a copy that is out of date.",
   };
 }
 

@@ -58,7 +58,7 @@ function findOutages() {
   return outages;
 }
 
-/** Describes the current faults: "8080 and 8081 are down and 8082 is cut off". */
+/** Describes the current faults: "8080 and 8081 are down; 8082 is cut off". */
 function describeFaults() {
   const portsByState = new Map();
   for (const node of cluster.nodes) {
@@ -77,7 +77,7 @@ function describeFaults() {
       clauses.push(`the link between ${formatList(cut)} is cut`);
     }
   }
-  return capitalize(formatList(clauses));
+  return capitalize(clauses.join("; "));
 }
 
 /** Describes what is wrong with one node, as in "down and cut off", or returns "". */

@@ -250,6 +250,11 @@ function chooseNextAction() {
     return { offersReplay, button: "Start the labs", action: () => openLab(labs[0]) };
   }
 
+  // The lab has not begun, because its question has to name a leader.
+  if (labRun.port === null && injectionsSinceOpening().length === 0) {
+    return { offersReplay, button: "Waiting for a leader", action: null };
+  }
+
   const { lab, verdict } = labRun;
   const nextLab = labs[labs.indexOf(lab) + 1];
   if (verdict === null || labs.length === 1) {
