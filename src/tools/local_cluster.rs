@@ -25,10 +25,10 @@ mod temporary_data;
 
 use std::ffi::OsString;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs, io, process, thread};
+use std::{env, io, process, thread};
 
 use crossbeam_channel::{Receiver, Sender, never, select_biased, unbounded};
 
@@ -38,9 +38,9 @@ use self::node_processes::{NodeOutput, NodeProcesses, ProcessEvent, SUPERVISOR_P
 use self::output::Output;
 use self::temporary_data::TemporaryData;
 use crate::config::{Configuration, Settings};
-use crate::durability::segment::SegmentName;
 use crate::error::{Error, Result};
 use crate::locks::{poll, spawn};
+use crate::node::Node;
 use crate::options::ServerOptions;
 use crate::passwords::Passwords;
 use crate::platform::parent_process_id;
@@ -132,23 +132,7 @@ fn has_raft_state(configuration: &Configuration, port: u16) -> bool {
     let Some(parent) = &configuration.data_dir else { return false };
 
     let directory = parent.join(port.to_string());
-    directory.exists() && has_records(&directory).unwrap_or(true)
-}
-
-/// Returns whether any segment in `directory` is longer than its header. This reads only the sizes
-/// of the files, because a running node may have locked the directory.
-fn has_records(directory: &Path) -> io::Result<bool> {
-    for file in fs::read_dir(directory)? {
-        let file = file?;
-        let Some(segment) = SegmentName::parse(&file.file_name().to_string_lossy()) else {
-            continue;
-        };
-
-        if file.metadata()?.len() > segment.kind.header_bytes() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    directory.exists() && Node::has_stored_records(&directory).unwrap_or(true)
 }
 
 /// Fails if any of the ports is in use. Some nodes of an earlier cluster may still be running, and
