@@ -33,7 +33,7 @@ fn parse_hunks(patch: &str) -> Vec<Hunk<'_>> {
             path = next_path;
         } else if line.starts_with("@@") {
             hunks.push(Hunk { path, old_lines: Vec::new() });
-        } else if let Some(old_line) = line.strip_prefix(['-', ' '])
+        } else if let Some(old_line) = line.strip_prefix('-')
             && let Some(hunk) = hunks.last_mut()
         {
             hunk.old_lines.push(old_line);
@@ -59,6 +59,10 @@ fn every_patch_names_a_test_and_applies_in_exactly_one_place() {
         let test = patch.lines().find_map(|line| line.strip_prefix("Test: "));
         let has_target_and_name = test.is_some_and(|test| test.split(' ').count() == 2);
         assert!(has_target_and_name, "{name} needs a line `Test: TARGET NAME`");
+
+        // `patch` takes uneven context to mean that a hunk is at the start or the end of its file.
+        let has_context = patch.lines().any(|line| line.starts_with(' '));
+        assert!(!has_context, "{name} has context: make it with `git diff --unified=0`");
 
         let hunks = parse_hunks(&patch);
         assert!(!hunks.is_empty(), "{name} changes nothing");
