@@ -123,7 +123,8 @@ impl ReplicationManager {
         deadline: &mut BatchDeadline,
         is_available: impl Fn() -> bool,
     ) -> Result<()> {
-        if is_available() {
+        // No peer syncs with a stale copy, and it must stay possible to export what it has.
+        if is_available() || self.write_gate.is_stale_copy() {
             return Ok(());
         }
 
