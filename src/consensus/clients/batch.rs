@@ -17,6 +17,13 @@
 //!
 //! If that wait fails, the buffered replies may be wrong, so the whole batch fails with one error.
 //! The error says `not stored` only if no write of the batch can have taken effect.
+//!
+//! # A write confirms the reads around it
+//!
+//! A batch with a write in the same term as its reads needs no read round. That write entered the
+//! log after the whole batch had arrived. If a later leader had committed anything by then, the
+//! write could never be committed. So its commit proves that the reads have missed nothing. This
+//! lets a leader answer such a batch even after it has resigned, when it can start no round.
 
 use std::mem;
 use std::sync::Arc;
@@ -54,6 +61,8 @@ pub(crate) struct ClientBatch {
 struct PendingBatch {
     /// The writes that have not been sent to the leader yet.
     unsent: Proposal,
+    /// Whether `unsent` has a client's write, and not just checks for expired keys.
+    has_unsent_client_write: bool,
     /// The entries that must be committed, as one range per term. Within a term, committing the
     /// last entry commits the others. Across terms it does not, because the later leader may lack
     /// entries of the earlier one.
@@ -65,6 +74,9 @@ struct PendingBatch {
     /// Whether the client asked for a write. A read can cause one too, by deleting an expired key,
     /// but its error must not mention a write that the client knows nothing about.
     has_client_writes: bool,
+    /// The term of the entry that holds the client's first write. A check for expired keys does not
+    /// count, because it may get no new entry.
+    first_write_term: Option<Term>,
     /// The term in which this node served reads as the leader. A majority has yet to confirm it.
     leader_read_term: Option<Term>,
     /// On a follower, the result of waiting for a read index. All reads of the batch share it.
@@ -93,6 +105,11 @@ impl PendingBatch {
             Some(range) if range.last.term == last.term => range.last = last,
             _ => self.awaited_entries.push(AwaitedEntries { first, last }),
         }
+    }
+
+    /// Returns the term of the leader's reads, unless the commit of a write will confirm them.
+    fn term_to_confirm(&self) -> Option<Term> {
+        self.leader_read_term.filter(|&term| self.first_write_term != Some(term))
     }
 }
 
@@ -142,12 +159,10 @@ impl ClientBatch {
         self.check_not_failed()?;
 
         // A read-only request comes here when the leader has to evaluate it, as for an expired key.
-        let kind = if request.is_read_only() {
-            RefusedRequest::Read
-        } else {
-            self.pending.has_client_writes = true;
-            RefusedRequest::Write
-        };
+        let is_client_write = !request.is_read_only();
+        let kind = if is_client_write { RefusedRequest::Write } else { RefusedRequest::Read };
+        self.pending.has_client_writes |= is_client_write;
+
         let deadline = self
             .forwarder
             .wait_for_leader()
@@ -171,6 +186,9 @@ impl ClientBatch {
             if let Some(Proposed { entry, result }) = proposed {
                 trace!("added to entry {} in term {}", entry.index, entry.term);
                 self.pending.depend_on(entry, entry);
+                if is_client_write {
+                    self.pending.first_write_term.get_or_insert(entry.term);
+                }
                 return into_results(result);
             }
         }
@@ -182,6 +200,7 @@ impl ClientBatch {
         }
 
         self.pending.unsent.push(request);
+        self.pending.has_unsent_client_write |= is_client_write;
         if !request.wants_answers {
             return Ok(Some(Vec::new()));
         }
@@ -211,6 +230,14 @@ impl ClientBatch {
     /// Returns the result of the last one.
     fn send_proposal(&mut self, deadline: Instant) -> Result<OpResult> {
         let proposal = mem::take(&mut self.pending.unsent);
+        let has_client_write = mem::take(&mut self.pending.has_unsent_client_write);
+
+        // A read from a leadership that has ended will fail the batch. Fail it now, while that puts
+        // none of these writes in doubt.
+        let read_term = self.pending.term_to_confirm();
+        if read_term.is_some() && read_term != self.driver.ready_leader_term() {
+            return Err(self.fail());
+        }
 
         // If all nodes are stopped at once, no leader will accept the writes, and retrying would
         // hold up the stop. But giving up fails the batch, which must not put a write in doubt.
@@ -223,6 +250,9 @@ impl ClientBatch {
                     first.index, last.index, last.term
                 );
                 self.pending.depend_on(first, last);
+                if has_client_write {
+                    self.pending.first_write_term.get_or_insert(last.term);
+                }
                 Ok(result)
             }
             LeaderOutcome::NotAccepted => Err(self.fail()),
@@ -333,8 +363,10 @@ impl ClientBatch {
         let deadline = self.forwarder.request_deadline();
         self.flush_proposal(deadline)?;
 
+        let leader_read_term = self.pending.term_to_confirm();
+        self.pending.leader_read_term = None;
+
         // Start the read round before waiting for the writes, so that the two waits overlap.
-        let leader_read_term = self.pending.leader_read_term.take();
         let read_round = leader_read_term.and_then(|term| self.start_read_round_in(term));
 
         self.wait_for_writes(deadline)?;
@@ -345,7 +377,7 @@ impl ClientBatch {
                 let outcome = self.driver.wait_until(WaitCondition::ReadConfirmed(round), deadline);
                 outcome == WaitOutcome::Succeeded
             }
-            // Either there were no such reads, or this node has lost its leadership since.
+            // Either no read needs a round, or this node has lost its leadership since.
             None => leader_read_term.is_none(),
         };
         let follower_reads_are_valid = match self.pending.follower_read.take() {

@@ -3,7 +3,10 @@
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
-use super::clients::{TestClient, assert_fails_with, finish, forwarded_write, set_request, write};
+use super::clients::{
+    TestClient, assert_fails_with, finish, forwarded_write, prepare_linearizable_read, set_request,
+    write,
+};
 use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
 use crate::consensus::departure::Duty;
@@ -79,6 +82,43 @@ fn a_leader_resigns_once_a_majority_without_it_has_its_whole_log() {
     link_to_2.accept_append();
     assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
     assert!(!is_leader(&leader));
+}
+
+/// A resigned leader can start no read round.
+#[test]
+fn a_resigned_leader_answers_a_committed_write_and_the_reads_around_it() {
+    let (leader, mut links) = leader_with_two_followers();
+    let mut batch = leader.consensus.new_batch();
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+    write(&leader, b"k", &mut batch);
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+
+    for link in &mut links {
+        link.accept_append();
+    }
+    assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
+
+    finish(&leader, batch).result().expect("the commit has confirmed the reads");
+}
+
+/// The read will fail the batch. If the successor had the write by then, its outcome would be
+/// unknown.
+#[test]
+fn a_resigned_leader_does_not_forward_a_write_behind_a_read_that_it_cannot_confirm() {
+    let (leader, [mut link_to_2, _link_to_3]) = leader_with_two_followers();
+    let mut batch = leader.consensus.new_batch();
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+    assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
+    link_to_2.grant_vote();
+    follow_node_2(&leader);
+
+    let client = TestClient::spawn(&leader, move |_| batch.write(&set_request(b"k")).map(|_| ()));
+
+    wait_for("the refusal", || {
+        assert_eq!(link_to_2.try_receive(), None);
+        client.is_finished().then_some(())
+    });
+    assert_fails_with(client.result(), "(not stored)");
 }
 
 /// Node 3 may have hung just after its last reply.

@@ -57,6 +57,40 @@ fn a_round_of_a_later_term_does_not_confirm_a_read() {
         .expect_err("the batch's first read may be stale");
 }
 
+/// The write proves only that this node was the leader in the earlier term.
+#[test]
+fn a_write_of_another_term_does_not_confirm_a_read() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = leader.consensus.new_batch();
+    write(&leader, b"k", &mut batch);
+    commit_all(&leader, &mut link);
+    depose(&leader);
+    elect(&leader, &mut link);
+
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+    let client = finish(&leader, batch);
+    assert!(client.is_held_back(), "no follower has replied since the read");
+
+    link.accept_append();
+    client.result().expect("the round is confirmed");
+}
+
+/// A check that finds nothing to delete waits for an entry that was committed before the read.
+#[test]
+fn a_check_for_an_expired_key_does_not_confirm_a_read() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = batch_with_read(&leader);
+    let mutations = vec![Mutation::Key(Operation::read(b"k", ResultKind::Flag))];
+    let check = AtomicRequest { mutations, ..AtomicRequest::default() };
+    batch.write(&check).expect("the node is the leader");
+
+    let client = finish(&leader, batch);
+    assert!(client.is_held_back(), "no follower has replied since the read");
+
+    link.accept_append();
+    client.result().expect("the round is confirmed");
+}
+
 /// A write is acknowledged as soon as it is committed, which may be before it is applied.
 #[test]
 fn a_read_applies_the_committed_entries_first() {
@@ -85,7 +119,7 @@ fn another_clients_write_is_not_revealed_before_it_is_committed() {
     let client = finish(&leader, batch);
     assert!(client.is_held_back());
 
-    // The follower confirms the read round, but takes only the entry with the batch's own write.
+    // The follower takes only the entry with the batch's own write.
     let request = link.receive_append();
     link.acknowledge(&request, request.last_index() - 1);
     assert!(client.is_held_back(), "the value may never be committed");

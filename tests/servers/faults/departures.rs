@@ -140,16 +140,17 @@ impl Round {
             (0..ports.len()).map(|index| Counter::new(self.departure, index)).collect();
         let mut leaving = cluster[self.leaving].take();
 
-        // Each node has two clients. The second one pipelines its requests, or makes them large.
+        // Each node has two clients. The second one pipelines reads and writes, or writes a large
+        // value.
         let mut paused_for = Duration::ZERO;
         under_load(
             2 * ports.len(),
             |client, should_continue| {
                 let counter = &counters[client / 2];
                 let request = match client % 2 {
-                    0 => Request::increments(&counter.key, 1),
+                    0 => Request::increment(&counter.key),
                     _ if self.has_large_writes => Request::large_transaction(&counter.key),
-                    _ => Request::increments(&counter.key, PIPELINE_LEN),
+                    _ => Request::pipeline(&counter.key),
                 };
                 counter.count(ports[client / 2], &request, should_continue);
             },
@@ -235,12 +236,32 @@ impl Round {
 /// What a client sends at once.
 struct Request {
     bytes: Vec<u8>,
-    increments: usize,
+    /// The commands that end with a number, a value or an error, in order.
+    steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Increment,
+    Read,
 }
 
 impl Request {
-    fn increments(key: &str, count: usize) -> Self {
-        Request { bytes: encode(&["INCR", key]).repeat(count), increments: count }
+    fn increment(key: &str) -> Self {
+        Request { bytes: encode(&["INCR", key]), steps: vec![Step::Increment] }
+    }
+
+    /// Returns increments with reads in front of, between and behind them.
+    fn pipeline(key: &str) -> Self {
+        let read = encode(&["GET", key]);
+        let increment = encode(&["INCR", key]);
+
+        let mut request = Request { bytes: read.clone(), steps: vec![Step::Read] };
+        for _ in 0..PIPELINE_LEN {
+            request.bytes.extend(increment.iter().chain(&read));
+            request.steps.extend([Step::Increment, Step::Read]);
+        }
+        request
     }
 
     /// Returns a transaction that stores a large value, and increments `key`.
@@ -248,7 +269,7 @@ impl Request {
         let value = "x".repeat(LARGE_VALUE_BYTES);
         let commands: [&[&str]; 4] =
             [&["MULTI"], &["SET", "large", &value], &["INCR", key], &["EXEC"]];
-        Request { bytes: commands.map(encode).concat(), increments: 1 }
+        Request { bytes: commands.map(encode).concat(), steps: vec![Step::Increment] }
     }
 }
 
@@ -297,26 +318,34 @@ impl Counter {
             // If this fails, so does the read below.
             let _ = stream.write_all(&request.bytes);
 
-            for answered in 0..request.increments {
-                if self.record_next_outcome(&mut replies).is_err() {
-                    let unanswered = (request.increments - answered) as u64;
-                    self.unanswered.fetch_add(unanswered, Ordering::SeqCst);
-                    return;
+            let mut is_open = true;
+            for &step in &request.steps {
+                is_open = is_open && self.record_next_outcome(step, &mut replies).is_ok();
+                if !is_open && step == Step::Increment {
+                    self.unanswered.fetch_add(1, Ordering::SeqCst);
                 }
+            }
+            if !is_open {
+                return;
             }
         }
     }
 
-    /// Reads up to the new value of the counter or an error, past the other replies of a
-    /// transaction.
-    fn record_next_outcome(&self, replies: &mut impl BufRead) -> io::Result<()> {
+    /// Reads up to the value of the counter or an error, past the other replies of a transaction.
+    fn record_next_outcome(&self, step: Step, replies: &mut impl BufRead) -> io::Result<()> {
         loop {
             let mut line = String::new();
             if replies.read_line(&mut line)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
 
-            if line.starts_with(':') {
+            if step == Step::Read {
+                // The length of a value is on a line of its own. A missing value has the length -1.
+                if line.starts_with('$') && !line.starts_with("$-1") {
+                    continue;
+                }
+                assert!(!line.contains("outcome unknown"), "{line}");
+            } else if line.starts_with(':') {
                 self.acknowledged.fetch_add(1, Ordering::SeqCst);
             } else if line.contains("outcome unknown") {
                 self.unknown.fetch_add(1, Ordering::SeqCst);
