@@ -166,7 +166,7 @@ fn files_mentioned_in_the_manual_exist() {
     const DIRECTORIES: [&str; 4] = ["src/", "tests/", ".ci/", ".github/"];
 
     let mut pages = manual_pages();
-    pages.extend(find_files("src", &["lab_steps.js"]));
+    pages.extend(find_files("src", &["experiment_steps.js"]));
 
     let mut mention_count = 0;
     for page in pages {

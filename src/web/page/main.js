@@ -16,7 +16,8 @@
 //   events.js, metrics.js, charts.js      the nodes' logs and statistics
 //   key_list.js, selection.js, editor.js  browsing and editing keys
 //   inspector.js                          one key on every node
-//   labs.js, lab_steps.js, lab_panel.js   guided experiments
+//   experiments.js, experiment_steps.js   guided experiments, and their steps
+//   experiment_panel.js                   leads the user through one
 //
 // There is no framework and no build step. The server concatenates the files into one script, with this
 // file last. They share one global scope, so every top-level name must be unique across the files.
@@ -44,7 +45,7 @@ function render() {
   renderNodeSelect();
   renderInspector();
   reloadIfChanged();
-  renderLab();
+  renderExperiment();
 }
 
 async function main() {
@@ -53,7 +54,7 @@ async function main() {
   initSelection();
   initEditor();
   initInspector();
-  initLabPanel();
+  initExperimentPanel();
 
   setInterval(() => {
     for (const node of nodes) {

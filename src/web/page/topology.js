@@ -198,7 +198,7 @@ function nodeStateClass(node) {
   return node.status.raft_role === "leader" ? "leader" : "";
 }
 
-/** Shows the start of the inspected value. A value such as "red", as in the labs, gets a swatch. */
+/** Shows the start of the inspected value. A value such as "red", as in the experiments, gets a swatch. */
 function updateValuePreview(element, record) {
   const text = shortValue(record);
   if (element.dataset.shown === text) {
@@ -228,7 +228,7 @@ function renderTopologyHint(vertexCount) {
   } else if (isAlone) {
     hint = "This node has no peers.";
   } else if (!localNode.status?.fault_injection) {
-    hint = "Start the nodes with --enable-fault-injection to cut links and run labs here.";
+    hint = "Start the nodes with --enable-fault-injection to cut links and run experiments here.";
   }
   setText(byId("hint"), hint);
 

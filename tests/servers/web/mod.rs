@@ -11,7 +11,7 @@
 //! - A node forwards requests to its peers, and cuts and heals its links to them: `peers.rs`.
 //! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
-//! - Each step of the page's labs has the effect that it announces: `page_labs.rs`.
+//! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
 //!
 //! `requests.rs` has the requests that several of these files send, and `counter.rs` lets two
 //! clients compete for one key. The tests of the page need a browser, so they are `#[ignore]`d.
@@ -24,7 +24,7 @@ mod health;
 mod keys;
 mod long_polls;
 mod page;
-mod page_labs;
+mod page_experiments;
 mod page_status;
 mod peers;
 mod queries;

@@ -148,7 +148,7 @@ function renderGuide() {
 
   byId("skip-introduction").hidden = introduction === null || view.offersReplay === true;
   byId("introduction").setAttribute("aria-pressed", introduction !== null);
-  renderLabButtons(availableLabs(), labRun?.lab, openLab);
+  renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
 }
 
 function renderGuesses(guesses) {

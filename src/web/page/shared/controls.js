@@ -42,14 +42,14 @@ function updateLinkButton(button, { names, isCut, change }) {
   setButtonAction(button, () => change(action));
 }
 
-/** Draws a button for each of `labs`, of which the one for `activeLab` is pressed. */
-function renderLabButtons(labs, activeLab, open) {
-  syncChildren(byId("labs"), labs, {
-    keyOf: lab => lab.id,
-    create: (parent, lab) => appendElement(parent, "button", { type: "button", id: lab.id }, lab.name),
-    update: (button, lab) => {
-      button.setAttribute("aria-pressed", lab === activeLab);
-      button.onclick = () => open(lab);
+/** Fills `nav` with a button for each of `tabs`, which have an `id` and a `name`. `activeTab` is pressed. */
+function renderTabs(nav, tabs, activeTab, open) {
+  syncChildren(nav, tabs, {
+    keyOf: tab => tab.id,
+    create: (parent, tab) => appendElement(parent, "button", { type: "button", id: tab.id }, tab.name),
+    update: (button, tab) => {
+      button.setAttribute("aria-pressed", tab === activeTab);
+      button.onclick = () => open(tab);
     },
   });
 }

@@ -1,5 +1,5 @@
-//! The labs on a node's page, tested in a real browser. Each step has the effect that the page
-//! announces, and a lab is offered only on a cluster that can run it.
+//! The experiments on a node's page, tested in a real browser. Each step has the effect that the
+//! page announces, and an experiment is offered only on a cluster that can run it.
 
 use serde_json::json;
 
@@ -13,17 +13,17 @@ const VALUES: &str = "nodes.map(node => node.record ? shortValue(node.record) : 
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_conflict_lab_shows_which_write_is_lost() {
+fn the_conflict_experiment_shows_which_write_is_lost() {
     let Some(browser) = Browser::start() else { return };
     let servers = start_in_memory::<3>(&[FAULT_INJECTION]);
     browser.open(servers[0].port);
     browser.wait_for_text("#summary", "3 of 3 nodes are reachable. Every node accepts writes.");
 
-    browser.click("#conflict-lab");
-    browser.wait_until("byId('lab-next').disabled");
-    do_step(&browser, "Conflict lab, step 1 of 5", "One value everywhere");
-    do_step(&browser, "Conflict lab, step 2 of 5", "The network is partitioned");
-    do_step(&browser, "Conflict lab, step 3 of 5", "Two conflicting writes");
+    browser.click("#conflict-experiment");
+    browser.wait_until("byId('experiment-next').disabled");
+    do_step(&browser, "Conflict experiment, step 1 of 5", "One value everywhere");
+    do_step(&browser, "Conflict experiment, step 2 of 5", "The network is partitioned");
+    do_step(&browser, "Conflict experiment, step 3 of 5", "Two conflicting writes");
     assert_eq!(browser.eval(VALUES), json!(["red", "red", "blue"]));
     browser.wait_for_text("#agreement", "The nodes disagree: 2 versions.");
 
@@ -34,7 +34,7 @@ fn the_conflict_lab_shows_which_write_is_lost() {
             wait_for_peer_state(isolated, server.port, "connecting");
         }
     }
-    do_step(&browser, "Conflict lab, step 4 of 5", "The links are healed");
+    do_step(&browser, "Conflict experiment, step 4 of 5", "The links are healed");
     let verdict = "All 3 nodes agree. “blue” won over “red”: the last write wins.";
     browser.wait_for_text("#agreement", verdict);
     browser.wait_until("byId('events').textContent.includes(' has caught up (records sent: 1)')");
@@ -47,33 +47,37 @@ fn the_conflict_lab_shows_which_write_is_lost() {
     let origin = browser.text("#records li .soft");
     assert!(origin.ends_with(writer.as_str().unwrap()), "{origin}");
 
-    browser.click("#lab-close");
-    assert_eq!(browser.text("#labs"), "Conflict lab", "the other labs need Raft");
+    browser.click("#experiment-close");
+    assert_eq!(
+        browser.text("#experiments"),
+        "Conflict experiment",
+        "the other experiments need Raft"
+    );
     assert!(browser.console_errors().is_empty());
 }
 
 /// If the follower forwarded the write into the silent link, it might take effect after the heal.
 #[test]
 #[ignore = "drives a browser"]
-fn the_conflict_lab_loses_no_write_in_raft_mode() {
+fn the_conflict_experiment_loses_no_write_in_raft_mode() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     browser.open(cluster[cluster.leader()].port);
-    browser.wait_for_text("#conflict-lab", "Conflict lab");
+    browser.wait_for_text("#conflict-experiment", "Conflict experiment");
 
-    browser.click("#conflict-lab");
-    do_step(&browser, "Conflict lab, step 1 of 5", "One value everywhere");
-    do_step(&browser, "Conflict lab, step 2 of 5", "The network is partitioned");
-    let said = do_step(&browser, "Conflict lab, step 3 of 5", "A write on each side");
+    browser.click("#conflict-experiment");
+    do_step(&browser, "Conflict experiment, step 1 of 5", "One value everywhere");
+    do_step(&browser, "Conflict experiment, step 2 of 5", "The network is partitioned");
+    let said = do_step(&browser, "Conflict experiment, step 3 of 5", "A write on each side");
     assert_like(said, "OK from …(not stored)");
 
-    do_step(&browser, "Conflict lab, step 4 of 5", "The links are healed");
+    do_step(&browser, "Conflict experiment, step 4 of 5", "The links are healed");
     assert_eq!(browser.eval(VALUES), json!(["red", "red", "red"]));
 }
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_failover_lab_shows_a_new_leader_and_the_minority_refusing() {
+fn the_failover_experiment_shows_a_new_leader_and_the_minority_refusing() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     let old = cluster.leader();
@@ -83,16 +87,16 @@ fn the_failover_lab_shows_a_new_leader_and_the_minority_refusing() {
         .wait_for_text("#summary", &format!("3 of 3 nodes are reachable. {name} is the leader."));
     browser.wait_for_text(".node.leader b", &name);
 
-    browser.click("#failover-lab");
-    do_step(&browser, "Failover lab, step 1 of 5", "The leader replicates a write");
-    do_step(&browser, "Failover lab, step 2 of 5", "The leader is cut off");
-    do_step(&browser, "Failover lab, step 3 of 5", "The election");
-    let said = do_step(&browser, "Failover lab, step 4 of 5", "The majority continues");
+    browser.click("#failover-experiment");
+    do_step(&browser, "Failover experiment, step 1 of 5", "The leader replicates a write");
+    do_step(&browser, "Failover experiment, step 2 of 5", "The leader is cut off");
+    do_step(&browser, "Failover experiment, step 3 of 5", "The election");
+    let said = do_step(&browser, "Failover experiment, step 4 of 5", "The majority continues");
     assert_like(said, "OK from …(not stored)");
 
-    browser.wait_for_text("#lab-progress", "Failover lab, step 5 of 5");
-    browser.click("#lab-run");
-    browser.wait_for_text("#lab-title", "✓ The old leader returns");
+    browser.wait_for_text("#experiment-progress", "Failover experiment, step 5 of 5");
+    browser.click("#experiment-run");
+    browser.wait_for_text("#experiment-title", "✓ The old leader returns");
     assert_eq!(browser.eval(VALUES), json!(["Ada", "Ada", "Ada"]));
     browser.wait_until("!readOnlyReason && byId('value').value === 'Ada'");
     assert_ne!(cluster.leader(), old);
@@ -100,7 +104,7 @@ fn the_failover_lab_shows_a_new_leader_and_the_minority_refusing() {
 
 #[test]
 #[ignore = "drives a browser"]
-fn the_failover_lab_waits_while_there_is_no_leader() {
+fn the_failover_experiment_waits_while_there_is_no_leader() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
     browser.open(cluster[cluster.leader()].port);
@@ -108,7 +112,8 @@ fn the_failover_lab_waits_while_there_is_no_leader() {
 
     // Make the page's model look as it does during an election.
     let write_during_an_election = "
-        const step = createLabSteps(FAILOVER_LAB).find(step => step.button === 'Store both');
+        const steps = createExperimentSteps(FAILOVER_EXPERIMENT);
+        const step = steps.find(step => step.button === 'Store both');
         for (const node of reachableNodes()) {
           node.status.raft_role = 'candidate';
         }
@@ -120,28 +125,28 @@ fn the_failover_lab_waits_while_there_is_no_leader() {
 
 #[test]
 #[ignore = "drives a browser"]
-fn a_single_node_offers_no_lab_and_no_link_to_a_demo() {
+fn a_single_node_offers_no_experiment_and_no_link_to_a_demo() {
     let Some(browser) = Browser::start() else { return };
     let server = Server::start(&[]);
     browser.open(server.port);
     browser.wait_for_text("#state", "ready");
 
-    assert_eq!(browser.text("#labs"), "");
+    assert_eq!(browser.text("#experiments"), "");
     assert_eq!(browser.eval("byId('demo-link').hidden"), true);
 }
 
-/// Presses the button of a lab's step, waits until the page has seen it work, and goes to the next
-/// step. Returns the message that the step showed.
+/// Presses the button of an experiment's step, waits until the page has seen it work, and goes to
+/// the next step. Returns the message that the step showed.
 fn do_step(browser: &Browser, progress: &str, title: &str) -> String {
-    browser.wait_for_text("#lab-progress", progress);
-    if browser.eval("!byId('lab-run').hidden") == true {
-        browser.click("#lab-run");
+    browser.wait_for_text("#experiment-progress", progress);
+    if browser.eval("!byId('experiment-run').hidden") == true {
+        browser.click("#experiment-run");
     }
 
-    browser.wait_for_text("#lab-title", &format!("✓ {title}"));
-    browser.wait_until("!byId('lab-run').disabled");
+    browser.wait_for_text("#experiment-title", &format!("✓ {title}"));
+    browser.wait_until("!byId('experiment-run').disabled");
 
-    let said = browser.text("#lab-message");
-    browser.click("#lab-next");
+    let said = browser.text("#experiment-message");
+    browser.click("#experiment-next");
     said
 }

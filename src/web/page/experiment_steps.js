@@ -1,8 +1,8 @@
-// The steps of the labs in labs.js. lab_panel.js displays them.
+// The steps of the experiments in experiments.js. experiment_panel.js displays them.
 //
-// Each lab surrounds its fault with writes: one before the cut, and one on each side of it.
+// Each experiment surrounds its fault with writes: one before the cut, and one on each side of it.
 //
-// A lab is a list of steps. Every step has a `title`, and a `text` that says what to do and what to
+// An experiment is a list of steps. Every step has a `title`, and a `text` that says what to do and what to
 // predict. The other fields are optional:
 //
 // - `button` is the label of a button that calls `run`, which returns a promise of a message.
@@ -10,17 +10,17 @@
 // - `explanation` is shown once the step is complete.
 // - `furtherReading` says where the mechanism is implemented or described.
 
-function createLabSteps(lab) {
-  const target = chooseTarget(lab, nodes, findLeader());
-  return lab.targetsLeader ? failoverSteps(target) : conflictSteps(target);
+function createExperimentSteps(experiment) {
+  const target = chooseTarget(experiment, nodes, findLeader());
+  return experiment.targetsLeader ? failoverSteps(target) : conflictSteps(target);
 }
 
-/** The step that asks the lab's question, and injects its fault. */
-function faultStep(lab, target, title) {
+/** The step that asks the experiment's question, and injects its fault. */
+function faultStep(experiment, target, title) {
   return {
     title,
-    text: lab.question(nameOf(target)),
-    button: lab.button(nameOf(target)),
+    text: experiment.question(nameOf(target)),
+    button: experiment.button(nameOf(target)),
     run: () => setLinks(linksOf(target), "cut"),
     // A follower that has not noticed the cut would forward a write, which might arrive after the heal.
     isComplete: () => isIsolated(target) && target.status.raft_role !== "follower",
@@ -60,7 +60,7 @@ function allNodesHave(value) {
   return nodes.every(node => hasValue(node, value));
 }
 
-/** The conflict lab cuts all links of `isolatedNode`. `connectedNode` stays with the other nodes. */
+/** The conflict experiment cuts all links of `isolatedNode`. `connectedNode` stays with the other nodes. */
 function conflictSteps(isolatedNode) {
   const connectedNode = findLeader() ?? nodes.find(node => node !== isolatedNode);
 
@@ -74,7 +74,7 @@ function conflictSteps(isolatedNode) {
       run: () => writeAndShow(connectedNode, "colour", "green"),
       isComplete: () => allNodesHave("green"),
     },
-    faultStep(CONFLICT_LAB, isolatedNode, "The network is partitioned"),
+    faultStep(CONFLICT_EXPERIMENT, isolatedNode, "The network is partitioned"),
   ];
 
   const remainingSteps = isRaftMode()
@@ -170,7 +170,7 @@ function failoverSteps(oldLeaderNode) {
       run: () => writeAndShow(followerNode, "name", "Dylan"),
       isComplete: () => allNodesHave("Dylan"),
     },
-    faultStep(FAILOVER_LAB, oldLeaderNode, "The leader is cut off"),
+    faultStep(FAILOVER_EXPERIMENT, oldLeaderNode, "The leader is cut off"),
     {
       title: "The election",
       text: `The cut is silent, so all nodes must wait for a timeout. Predict: how does ${oldLeader} notice?`,

@@ -1,0 +1,129 @@
+// The panel that leads the user through an experiment, one step at a time. See experiment_steps.js.
+//
+// An experiment has a button only while the cluster can run it.
+
+/** The experiment that is open, or null. See `openExperiment` for its fields. */
+let activeExperiment = null;
+
+function availableExperiments() {
+  if (nodes.some(isUnreachable) || (isRaftMode() && findLeader() === undefined)) {
+    return [];
+  }
+
+  const canCut = nodes.every(node => node.status.fault_injection);
+  return canCut ? possibleExperiments({ isRaft: isRaftMode(), nodeCount: nodes.length }) : [];
+}
+
+/** Opens an experiment at its first step. */
+function openExperiment(experiment) {
+  // The steps assume that no link is cut at the start.
+  healAllLinks();
+
+  activeExperiment = {
+    experiment,
+    // The nodes that the steps refer to.
+    nodes,
+    steps: createExperimentSteps(experiment),
+    stepIndex: 0,
+    // Whether the current step's outcome has been seen. It stays set even if the cluster changes again.
+    hasSeenOutcome: false,
+  };
+
+  byId("experiment").hidden = false;
+  goToStep(0);
+}
+
+function closeExperiment() {
+  healAllLinks();
+  byId("experiment").hidden = true;
+
+  // Return the focus to the button that opened the experiment.
+  byId(activeExperiment.experiment.id)?.focus();
+  activeExperiment = null;
+}
+
+function goToStep(index) {
+  activeExperiment.stepIndex = index;
+  activeExperiment.hasSeenOutcome = false;
+
+  setText(byId("experiment-message"), "");
+  renderExperiment();
+  byId("experiment-title").focus();
+}
+
+async function runCurrentStep() {
+  const step = activeExperiment.steps[activeExperiment.stepIndex];
+
+  byId("experiment-run").disabled = true;
+  setText(byId("experiment-message"), "…");
+  await reportAction(byId("experiment-message"), step.run());
+  byId("experiment-run").disabled = false;
+
+  // Disabling the button has taken the focus from it.
+  if (document.activeElement === document.body) {
+    byId("experiment-run").focus();
+  }
+
+  pollAllNodesNow();
+}
+
+function renderExperiment() {
+  const experiments = availableExperiments();
+  renderTabs(byId("experiments"), experiments, activeExperiment?.experiment, openExperiment);
+  if (activeExperiment === null) {
+    return;
+  }
+
+  // The steps may refer to a node that has left the cluster. That also happens when an in-memory
+  // node restarts, because it comes back with a new id.
+  if (activeExperiment.nodes.every(node => nodes.includes(node))) {
+    renderExperimentStep();
+  } else if (experiments.includes(activeExperiment.experiment)) {
+    openExperiment(activeExperiment.experiment);
+    setText(byId("experiment-message"), "The experiment has restarted, because a node left or was replaced.");
+  } else {
+    closeExperiment();
+  }
+}
+
+function renderExperimentStep() {
+  const { experiment, steps, stepIndex } = activeExperiment;
+  const step = steps[stepIndex];
+
+  // A step is not complete while its action is running, even if the outcome is already visible. The
+  // user should get to read the action's message before moving on.
+  const isRunning = byId("experiment-run").disabled;
+  if (!isRunning && !activeExperiment.hasSeenOutcome && step.isComplete) {
+    activeExperiment.hasSeenOutcome = step.isComplete();
+  }
+  const isComplete = !isRunning && activeExperiment.hasSeenOutcome;
+
+  setText(byId("experiment-progress"), `${experiment.name}, step ${stepIndex + 1} of ${steps.length}`);
+  setText(byId("experiment-title"), isComplete ? `✓ ${step.title}` : step.title);
+
+  setText(byId("experiment-text"), step.text);
+  setText(byId("experiment-explanation"), isComplete ? step.explanation ?? "" : "");
+  setText(byId("experiment-reading"), step.furtherReading ? `Further reading: ${step.furtherReading}.` : "");
+
+  const runButton = byId("experiment-run");
+  runButton.hidden = !step.button;
+  runButton.classList.toggle("primary", !isComplete);
+  setText(runButton, step.button ?? "");
+
+  // Each step builds on the ones before it, so none can be skipped.
+  const nextButton = byId("experiment-next");
+  nextButton.disabled = !isComplete;
+  nextButton.hidden = stepIndex === steps.length - 1;
+  nextButton.classList.toggle("primary", isComplete);
+}
+
+function initExperimentPanel() {
+  byId("experiment-run").addEventListener("click", runCurrentStep);
+  byId("experiment-next").addEventListener("click", () => goToStep(activeExperiment.stepIndex + 1));
+  byId("experiment-close").addEventListener("click", closeExperiment);
+  document.addEventListener("keydown", event => {
+    if (event.key === "Escape" && activeExperiment !== null) {
+      closeExperiment();
+    }
+  });
+}

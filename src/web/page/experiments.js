@@ -1,0 +1,37 @@
+// The guided experiments of a node's page, in which the user cuts links, and writes by hand.
+// experiment_steps.js has their steps.
+//
+// - `targetsLeader` tells whether an experiment cuts off the leader, or another node.
+// - `question(name)` asks for a prediction, and `button(name)` labels the button that cuts the links.
+
+const CONFLICT_EXPERIMENT = {
+  id: "conflict-experiment",
+  name: "Conflict experiment",
+  targetsLeader: false,
+  button: name => `Cut off ${name}`,
+  question: name => `Cut all links of ${name}. It still runs, and its clients still reach it. Will it `
+    + "acknowledge their writes?",
+};
+
+const FAILOVER_EXPERIMENT = {
+  id: "failover-experiment",
+  name: "Failover experiment",
+  targetsLeader: true,
+  button: () => "Cut off the leader",
+  question: name => `Cut all links of the leader, ${name}. Nothing tells it so, and its clients still reach `
+    + "it. What becomes of the writes that they send it?",
+};
+
+/** Returns the experiments that can work on a cluster whose links can be cut. */
+function possibleExperiments({ isRaft, nodeCount }) {
+  // Cutting off one of two Raft nodes would leave neither side with a majority.
+  if (nodeCount < (isRaft ? 3 : 2)) {
+    return [];
+  }
+  return isRaft ? [CONFLICT_EXPERIMENT, FAILOVER_EXPERIMENT] : [CONFLICT_EXPERIMENT];
+}
+
+/** Returns the node that an experiment cuts off. `leader` is `undefined` in eventual mode. */
+function chooseTarget(experiment, nodes, leader) {
+  return experiment.targetsLeader ? leader : nodes.findLast(node => node !== leader);
+}
