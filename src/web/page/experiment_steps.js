@@ -162,7 +162,7 @@ function failoverSteps(oldLeaderNode) {
 
   return [
     {
-      title: "The leader replicates a write",
+      title: "A write to a follower",
       text: `${oldLeader} is the leader in term ${term}. Store a name at ${follower}, a follower, and `
         + "watch the links. Predict: which node replicates the write to the others?",
       explanation: `${follower} forwarded the write to the leader, which replicated it to all followers.`,
@@ -182,7 +182,7 @@ function failoverSteps(oldLeaderNode) {
       isComplete: () => findLeader() !== undefined && oldLeaderNode.status.raft_role !== "leader",
     },
     {
-      title: "The majority continues",
+      title: "A write on each side",
       text: `Store Ada at the new leader, and Bob at ${oldLeader}. Predict: which write is acknowledged?`,
       button: "Store both",
       run: async () => {

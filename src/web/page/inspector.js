@@ -90,7 +90,7 @@ function renderInspector() {
 
   const label = selectedKey ? selectedKey.label : byId("name").value;
   const title = inspected.length > 0 ? `“${label}” on every node` : "The same key on every node";
-  setText(byId("inspector-title"), title);
+  setText(byId("inspector-title"), nodes.length === 1 ? "The stored record" : title);
 
   syncChildren(byId("records"), inspected, {
     keyOf: idOf,

@@ -16,7 +16,8 @@ function renderTopology() {
   const vertices = layoutNodes();
   const edges = layoutEdges(vertices.filter(vertex => vertex.node));
 
-  byId("topology").classList.toggle("single", vertices.length === 1);
+  document.body.classList.toggle("single-node", vertices.length === 1);
+  setText(byId("cluster-title"), vertices.length === 1 ? "This node" : "Cluster");
   byId("topology").classList.toggle("many", vertices.length > 3);
 
   syncChildren(byId("lines"), edges, {

@@ -88,10 +88,10 @@ fn the_failover_experiment_shows_a_new_leader_and_the_minority_refusing() {
     browser.wait_for_text(".node.leader b", &name);
 
     browser.click("#failover-experiment");
-    do_step(&browser, "Failover experiment, step 1 of 5", "The leader replicates a write");
+    do_step(&browser, "Failover experiment, step 1 of 5", "A write to a follower");
     do_step(&browser, "Failover experiment, step 2 of 5", "The leader is cut off");
     do_step(&browser, "Failover experiment, step 3 of 5", "The election");
-    let said = do_step(&browser, "Failover experiment, step 4 of 5", "The majority continues");
+    let said = do_step(&browser, "Failover experiment, step 4 of 5", "A write on each side");
     assert_like(said, "OK from …(not stored)");
 
     browser.wait_for_text("#experiment-progress", "Failover experiment, step 5 of 5");

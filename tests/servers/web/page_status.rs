@@ -7,8 +7,8 @@ use serde_json::json;
 
 use crate::common::browser::Browser;
 use crate::common::{
-    FAULT_INJECTION, Node, Server, assert_like, free_port, http, peer_row, start_and_connect,
-    start_in_memory, wait_until, wait_until_linked,
+    FAULT_INJECTION, Node, RaftCluster, Server, assert_has, assert_like, free_port, http, peer_row,
+    poll, start_and_connect, start_in_memory, wait_until, wait_until_linked,
 };
 
 const PHONE_WIDTH: u32 = 390;
@@ -188,6 +188,57 @@ fn five_nodes_and_their_ten_links_do_not_cover_each_other() {
         assert_eq!(browser.run(COVERED), json!([]), "{width} pixels");
         assert_eq!(browser.run(FITS), true, "nothing sticks out at {width} pixels");
     }
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn the_keys_of_a_single_node_come_first_until_a_peer_joins() {
+    const ARE_KEYS_FIRST: &str = "
+        const keys = byId('data').getBoundingClientRect();
+        const cluster = byId('cluster').getBoundingClientRect();
+        return keys.right <= cluster.left || keys.bottom <= cluster.top;";
+    const CAN_CHOOSE_NODE: &str = "byId('node-select').checkVisibility()";
+
+    let Some(browser) = Browser::start() else { return };
+    let server = Server::start(&[]);
+    browser.open(server.port);
+    browser.wait_for_text("#state", "ready");
+
+    for width in [PHONE_WIDTH, 1_300] {
+        browser.set_viewport_width(width);
+        assert_eq!(browser.run(ARE_KEYS_FIRST), true, "{width} pixels");
+    }
+    assert_eq!(browser.eval(CAN_CHOOSE_NODE), false);
+    assert_eq!(browser.eval("byId('inspector-title').innerText"), "The stored record");
+
+    let _peer = Node::memory().peer(server.port).start();
+    browser.wait_until(CAN_CHOOSE_NODE);
+    assert_eq!(browser.run(ARE_KEYS_FIRST), false);
+}
+
+/// The page finds the advice by its first words, so a change to them must fail here.
+#[test]
+#[ignore = "drives a browser"]
+fn the_alert_for_a_lost_majority_leaves_out_the_advice_for_operators() {
+    const ADVICE: &str = "--force-new-cluster";
+
+    let Some(browser) = Browser::start() else { return };
+    let mut cluster = RaftCluster::start(2, &[]);
+    cluster[1].kill();
+    browser.open(cluster[0].port);
+
+    // One script does both, so that the alerts are those for the status that has the advice.
+    let alerts_despite_advice = format!(
+        "if (!localNode.status?.not_ready.join().includes('{ADVICE}')) {{ return null; }}
+         renderAlerts();
+         return byId('alerts').textContent;"
+    );
+    let alerts = poll("the node gives the advice", || {
+        browser.run(&alerts_despite_advice).as_str().map(String::from)
+    });
+
+    assert_has(&alerts, "is not ready");
+    assert!(!alerts.contains(ADVICE), "{alerts}");
 }
 
 /// Returns how many of its links the node reports as cut.
