@@ -20,6 +20,7 @@
 pub(super) mod node_client;
 pub(super) mod node_processes;
 mod output;
+mod ports;
 mod temporary_data;
 
 use std::ffi::OsString;
@@ -34,6 +35,9 @@ use crossbeam_channel::{Receiver, Sender, never, select_biased, unbounded};
 use self::node_client::NodeClient;
 use self::node_processes::{NodeOutput, NodeProcesses, ProcessEvent, SUPERVISOR_PID_VAR};
 use self::output::Output;
+use self::ports::check_ports_are_free;
+#[doc(hidden)]
+pub use self::ports::move_demo_to_free_ports;
 use self::temporary_data::TemporaryData;
 use super::demo::{Demo, PageListener};
 use crate::base::error::{Error, Result};
@@ -44,7 +48,6 @@ use crate::base::random::random_id;
 use crate::config::options::{ServerOptions, local_node_address};
 use crate::config::{Configuration, Settings};
 use crate::node::Node;
-use crate::server::listen;
 
 /// How the line begins that a server prints once it listens. The supervisor waits for that line.
 pub const SERVER_STARTED: &str = "Server started";
@@ -84,7 +87,7 @@ pub fn run_until_stopped(
              cannot be {first_port}"
         )));
     }
-    check_ports_are_free(configuration, ports.clone())?;
+    check_ports_are_free(options, ports.clone())?;
     check_no_standalone_data(configuration)?;
 
     let mut supervisor = Supervisor::new(options, ports, stop_requests)?;
@@ -133,21 +136,6 @@ fn has_raft_state(configuration: &Configuration, port: u16) -> bool {
 
     let directory = parent.join(port.to_string());
     directory.exists() && Node::has_stored_records(&directory).unwrap_or(true)
-}
-
-/// Fails if any of the ports is in use. Some nodes of an earlier cluster may still be running, and
-/// the new nodes would then join them.
-fn check_ports_are_free(configuration: &Configuration, ports: Range<u16>) -> Result<()> {
-    for port in ports {
-        // The listener is dropped at once, which frees the port for the node.
-        if let Err(error) = listen(&Configuration { port, ..configuration.clone() }) {
-            return Err(Error::Fatal(format!(
-                "{error}. If a local cluster is still running on these ports, press Enter in its \
-                 terminal to restart its stopped nodes"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Fails if the data directory belongs to a single node. Each node of a local cluster uses a

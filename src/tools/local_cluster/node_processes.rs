@@ -154,6 +154,8 @@ impl NodeProcesses {
         command.args(&self.node_args).args(["--only", &port.to_string()]);
         command.env(SUPERVISOR_PID_VAR, process::id().to_string());
         if let Some(demo_port) = self.demo_port.get() {
+            // The demo may have moved away from the default port, which its arguments do not say.
+            command.env("KVSTORE_PORT", self.ports.start.to_string());
             command.env(DEMO_PORT_VAR, demo_port.to_string());
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
