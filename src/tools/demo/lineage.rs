@@ -152,6 +152,13 @@ impl Lineage {
         let write = value.writer.and_then(|writer| self.writes.get(&writer));
         write.map_or(0, |write| write.included)
     }
+
+    /// Returns how many increments with an unknown outcome a stored value includes. Each step of
+    /// its count is an increment, which is either acknowledged or one of these.
+    pub(super) fn unknown_included_in(&self, value: TaggedCount) -> usize {
+        let count = usize::try_from(value.count).unwrap_or(usize::MAX);
+        count.saturating_sub(self.included_in(value))
+    }
 }
 
 #[cfg(test)]
@@ -231,9 +238,10 @@ mod tests {
 
         lineage.record_unknown(1, read, A);
         lineage.copies.insert(A, read.incremented_by(1));
-        increment(&mut lineage, 2, A);
+        let latest = increment(&mut lineage, 2, A);
 
         assert_eq!(lineage.count_lost(), 0);
+        assert_eq!(lineage.unknown_included_in(latest), 1);
     }
 
     #[test]

@@ -88,6 +88,8 @@ struct CounterAudit {
     due: usize,
     value: i64,
     lost: usize,
+    /// How many increments with an unknown outcome `value` includes.
+    stored_unknown: usize,
 }
 
 impl Workload {
@@ -161,6 +163,7 @@ impl Workload {
             let value = tally.acknowledgments.latest_value(audit.due, audit.value);
             fields.push(("value", value.to_string()));
             fields.push(("lost", audit.lost.to_string()));
+            fields.push(("stored_unknown", audit.stored_unknown.to_string()));
             fields.push(("audit_age_ms", audit.started_at.elapsed().as_millis().to_string()));
         }
         json::object(fields)
@@ -170,6 +173,12 @@ impl Workload {
 impl CounterTally {
     fn count(&self, wanted: AttemptOutcome) -> usize {
         self.attempts.iter().filter(|(_, outcome)| *outcome == wanted).count()
+    }
+
+    /// Counts the attempts that have left a receipt, although their outcome is unknown.
+    fn count_stored_unknown(&self, stored: &StoredReceipts) -> usize {
+        let attempts = stored.receipts.iter().filter_map(|attempt| self.attempts.get(*attempt));
+        attempts.filter(|(_, outcome)| *outcome == AttemptOutcome::Unknown).count()
     }
 
     fn finish_attempt(&mut self, attempt: AttemptId, outcome: AttemptOutcome) {
@@ -334,7 +343,9 @@ impl Demo {
         let is_newest = tally.last_audit.as_ref().is_none_or(|last| last.started_at < started_at);
         if is_newest {
             let lost = tally.acknowledgments.count_lost(due, &stored);
-            tally.last_audit = Some(CounterAudit { started_at, due, value: stored.counter, lost });
+            let stored_unknown = tally.count_stored_unknown(&stored);
+            let value = stored.counter;
+            tally.last_audit = Some(CounterAudit { started_at, due, value, lost, stored_unknown });
         }
     }
 
@@ -395,7 +406,7 @@ impl Demo {
                 copies.insert(port, copy);
             }
         }
-        let Some(highest) = copies.values().map(|copy| copy.count).max() else {
+        let Some(highest) = copies.values().copied().max_by_key(|copy| copy.count) else {
             return;
         };
 
@@ -405,8 +416,9 @@ impl Demo {
 
         let mut tally = lock(&self.workload.tally);
         let lost = tally.lineage.count_lost();
-        let value = i64::try_from(highest).unwrap_or(i64::MAX);
-        tally.last_audit = Some(CounterAudit { started_at, due: 0, value, lost });
+        let stored_unknown = tally.lineage.unknown_included_in(highest);
+        let value = i64::try_from(highest.count).unwrap_or(i64::MAX);
+        tally.last_audit = Some(CounterAudit { started_at, due: 0, value, lost, stored_unknown });
     }
 
     /// Notes the value that a node has now. If that has replaced a different branch of the

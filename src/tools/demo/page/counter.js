@@ -17,6 +17,7 @@ function renderCounter() {
   // These outcomes need no explaining until a fault has caused one.
   const hasHadTrouble = hasFaults() || counter.unknown + counter.refused > 0;
   byId("other-outcomes").hidden = !hasHadTrouble;
+  setText(byId("surplus"), describeSurplus(counter));
 
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;
@@ -51,7 +52,21 @@ function renderClientButtons() {
   setButtonAction(byId("send-write"), target && (() => sendOneWrite(target.port)));
 }
 
+/** Says why the counter is higher than the number of acknowledged writes, or returns "". */
+function describeSurplus({ stored_unknown: count = 0 }) {
+  if (count === 0) {
+    return "";
+  }
+  return `The counter includes ${formatCount(count, "write")} whose outcome was unknown to the client. A `
+    + "timeout does not mean failure.";
+}
+
 function describeLoad() {
+  // The introduction explains these clients only in its last step.
+  if (introduction !== null) {
+    return "";
+  }
+
   const { is_paused: isPaused, waiting } = cluster.counter;
   if (!isPaused) {
     return "The clients are writing.";
@@ -96,7 +111,10 @@ function describeAudit(counter, isCurrent) {
   if (counter.is_finished) {
     return "finished; restart the demo for more";
   }
-  return isRaftMode() ? "each is checked against the data" : "missing even from the best copy";
+  if (isRaftMode()) {
+    return "each is checked against the data";
+  }
+  return counter.lost === 0 ? "at least one copy has every write" : "missing even from the best copy";
 }
 
 /** Draws a dot for each recent request to a node, with the newest on the right. */

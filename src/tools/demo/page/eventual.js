@@ -9,18 +9,24 @@ function explainEventualCluster() {
   // The latest write may still be on its way, so the copies may differ by one.
   const counts = cluster.counter.copies.map(copy => copy.count);
   if (Math.max(...counts) - Math.min(...counts) > 1) {
-    return { title: "The nodes are exchanging what they have missed", text: describeCopies() };
+    return {
+      title: "The copies still differ",
+      text: "Nothing is broken. The nodes send each other the writes that they have missed.",
+    };
   }
 
+  // A busy machine can delay a write for long enough to lose an increment without any fault.
   const start = findStartOfLastFaults();
-  const lostCount = start === undefined ? 0 : cluster.counter.lost - start.lost;
+  const lostCount = cluster.counter.lost - (start?.lost ?? 0);
   if (lostCount > 0) {
     return explainLosses(start, lostCount);
   }
+
+  const period = start === undefined ? "so far" : "since the last fault began";
   return {
     title: "Nothing is broken",
-    text: "No increment has been lost since the last fault. Increments are lost only when a node counts on "
-      + "from a copy that is out of date.",
+    text: `No increment has been lost ${period}. Increments are lost when a client adds 1 to a copy that is `
+      + "out of date.",
   };
 }
 
@@ -45,8 +51,7 @@ function explainDivergence() {
   }
   return {
     title: describeFaults(),
-    text: `Every running node acknowledges writes without asking the others. ${describeOutlook(running)} `
-      + describeCopies(),
+    text: `Every running node acknowledges writes without asking the others. ${describeOutlook(running)}`,
   };
 }
 
@@ -59,24 +64,21 @@ function describeOutlook(running) {
 
   const relay = running.find(port => cut.every(end => port !== end && canTalk(port, end)));
   if (relay === undefined) {
-    return "Copies that cannot be exchanged drift apart, and only one of them will survive.";
+    return "Writes on both sides of a cut make the copies differ, and only one of them will survive.";
   }
-  return `The writes of ${formatList(cut)} reach each other only late, by way of ${relay}. Whenever a node `
-    + "counts on from a copy that is out of date, increments are lost.";
+  return `The writes of ${formatList(cut)} reach each other only late, by way of ${relay}. Whenever a `
+    + "client adds 1 to a copy that is out of date, increments are lost.";
 }
 
-function describeCopies() {
-  const copies = cluster.counter.copies.map(({ port, count }) => `${count} on ${port}`);
-  return `The counter is ${formatList(copies)}.`;
-}
-
-/** The copies may have forked many times since the event `start`, so no one side need have won. */
+/** The copies may have forked many times since the fault `start`, if any, so no one side need have won. */
 function explainLosses(start, lostCount) {
-  const title = `That cost ${formatCount(lostCount, "acknowledged increment")}`;
-  const rule = "Nodes counted on from copies that lacked each other's writes. When such copies meet, the "
+  const cause = start === undefined ? "Slow replication" : "That";
+  const title = `${cause} cost ${formatCount(lostCount, "acknowledged increment")}`;
+  const rule = "Clients added 1 to copies that lacked each other's writes. When such copies meet, the "
     + "last write wins, whatever its value.";
 
-  const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > start.at_us);
+  const sinceUs = start?.at_us ?? 0;
+  const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > sinceUs);
   const [largest] = overwrites.sort((a, b) => b.dropped - a.dropped);
   if (largest === undefined) {
     return { title, text: rule };

@@ -2,6 +2,12 @@
 //
 // The functions here look only at the nodes' reports and at the recorded events. They do not know which
 // button was pressed or which lab is open, so they stay true whatever the user does.
+//
+// What one node knows is not what is so. An entry that is dashed on a follower may be committed, and a
+// node that calls itself the leader may have no follower. So most sentences compare two nodes' reports.
+
+/** A leader sends ten heartbeats a second, so a silence of this length is more than a late one. */
+const LEADER_SILENCE_MIN_US = 300_000;
 
 function explainRaftCluster() {
   if (!hasMajority()) {
@@ -23,13 +29,22 @@ function explainRaftCluster() {
   return minority ?? explainRecovery(leader);
 }
 
-/** Returns the leader if it can commit: a node that has no newer term must be able to answer it. */
+/** Returns the leader if it can commit: it must be able to reach a node that follows it. */
 function findWorkingLeader() {
   const leader = findLeader();
   const canCommit = leader !== undefined && otherNodes(leader.port).some(other => {
-    return canTalk(leader.port, other.port) && other.raft?.term <= leader.raft.term;
+    return canTalk(leader.port, other.port) && isFollowing(other, leader);
   });
   return canCommit ? leader : undefined;
+}
+
+function isFollowing(node, leader) {
+  const isInTerm = isResponding(node) && node.raft?.term === leader.raft.term;
+  return isInTerm && node.raft.leader === leader.report.node_id;
+}
+
+function isCampaigning(node) {
+  return isResponding(node) && ["pre-candidate", "candidate"].includes(node.raft?.role);
 }
 
 function explainNoMajority() {
@@ -49,11 +64,45 @@ function explainNoMajority() {
 
 function explainNoLeader() {
   const faults = hasFaults() ? `${describeFaults()}. ` : "";
-  return {
-    title: "Waiting for an election",
-    text: `${faults}A majority can talk, but no leader reaches it, so no write can be committed. An election `
-      + "begins when a node's election timer runs out: watch the bars.",
-  };
+  const text = `${faults}No write can be committed until a majority follows one leader. `
+    + describeSearchForLeader();
+  return { title: "Waiting for a leader", text: text.trim() };
+}
+
+/** Says what the nodes that could form a majority are waiting for, or returns "" if that is not known. */
+function describeSearchForLeader() {
+  const connected = cluster.nodes.filter(node => reachesMajority(node.port));
+
+  const starting = connected.find(node => node.process === "starting");
+  if (starting !== undefined) {
+    return `${starting.port} is still starting.`;
+  }
+  const candidate = connected.find(isCampaigning);
+  if (candidate !== undefined) {
+    return `${candidate.port} asks for votes.`;
+  }
+
+  const followers = connected.filter(node => isResponding(node) && node.raft?.role === "follower");
+  const disconnected = followers.find(hasSeenLeaderDisconnect);
+  if (disconnected !== undefined) {
+    return `${disconnected.port} has seen its leader's connection close.`;
+  }
+  const waiting = followers.find(hearsNoHeartbeats);
+  return waiting === undefined ? "" : describeRunningTimer(waiting);
+}
+
+/** Whether a node's leader has disconnected, and the node has had no message or new role since. */
+function hasSeenLeaderDisconnect({ port }) {
+  const kinds = ["leader_disconnected", "role", "received", "restart"];
+  return events.findLast(event => event.port === port && kinds.includes(event.kind))?.kind === kinds[0];
+}
+
+function hearsNoHeartbeats({ raft }) {
+  return raft.timer.silence_us === null || raft.timer.silence_us > LEADER_SILENCE_MIN_US;
+}
+
+function describeRunningTimer({ port }) {
+  return `${port} hears no heartbeats, so its election timer is running out.`;
 }
 
 /**
@@ -79,44 +128,78 @@ function explainMinority(leader) {
     };
   }
 
-  const state = describeOutsider(outsider, partner);
+  let state = `${outsider.port} has not reported its state yet.`;
+  if (isResponding(outsider) && outsider.raft) {
+    state = [describeOutsider(outsider, partner), ...describeDashedEntries(outsider, leader)].join(" ");
+  }
   return { title: describeFaults(), text: `${majority} ${state}`, aside: state };
 }
 
-/** Describes a running node that the leader cannot reach. */
+/** Describes a running node that the leader cannot reach. `partner` follows that leader. */
 function describeOutsider(node, partner) {
   const { port, raft } = node;
-  if (!isResponding(node) || !raft) {
-    return `${port} has not reported its state yet.`;
-  }
-
-  // The majority may have committed the dashed entries. This node has no way to find out.
-  const dashed = formatIndexes(raft.commit_index + 1, raft.last_index);
-  const hasDashed = raft.last_index > raft.commit_index;
-  const doubt = hasDashed ? ` Without a majority, it cannot commit ${dashed} (dashed).` : "";
   if (raft.role === "leader") {
-    return `${port} still believes that it leads term ${raft.term}.${doubt}`;
+    return `${port} still believes that it leads term ${raft.term}.`;
+  }
+  if (hasSteppedDownInItsTerm(node)) {
+    return `${port} got no more answers, and has stepped down in term ${raft.term}.`;
   }
   if (raft.role === "follower") {
-    return `Nothing tells ${port} of the cut. It hears no heartbeat, so its election timer is running out.`;
+    return describeRunningTimer(node);
   }
 
-  const hasLed = events.some(event => {
-    return event.port === port && event.previous_role === "leader" && event.term === raft.term;
+  if (isCut(port, partner.port)) {
+    return `${port} asks for votes, but reaches nobody. So ${port} stays in term ${raft.term}.`;
+  }
+
+  // If the two are in different terms, the request or its reply is about to change that.
+  if (raft.role === "pre-candidate" && raft.term === partner.raft.term) {
+    return `${port} asks for votes, but ${partner.port} still hears the leader. So ${port} stays in term `
+      + `${raft.term}.`;
+  }
+  return `${port} asks for votes.`;
+}
+
+/** A leader that is deposed by a newer term steps down too. But it has never led the term that it is in. */
+function hasSteppedDownInItsTerm({ port, raft }) {
+  const stepDown = events.findLast(event => {
+    return event.port === port && (event.previous_role === "leader" || event.kind === "restart");
   });
-  if (hasLed) {
-    return `${port} got no more answers, and has stepped down in term ${raft.term}.${doubt}`;
+  return stepDown?.previous_term === raft.term;
+}
+
+/** Returns the sentences about the entries that a node has, but does not know to be committed. */
+function describeDashedEntries({ port, raft }, leader) {
+  const sentences = [];
+
+  // Without a common term in the nodes' memory, their logs cannot be compared.
+  const sharedIndex = findLastSharedIndex(raft, leader.raft);
+  if (sharedIndex === undefined) {
+    return sentences;
   }
 
-  const obstacle = isCut(port, partner.port) ? "reaches nobody" : `${partner.port} still hears the leader`;
-  return `${port} asks for votes, but ${obstacle}. So ${port} stays in term ${raft.term}.${doubt}`;
+  const firstDashed = raft.commit_index + 1;
+  const lastCommitted = Math.min(sharedIndex, leader.raft.commit_index);
+  if (firstDashed <= lastCommitted) {
+    const verb = firstDashed === lastCommitted ? "is" : "are";
+    const indexes = formatIndexes(firstDashed, lastCommitted);
+    sentences.push(`${port} has not heard that ${indexes} ${verb} committed.`);
+  }
+
+  // An entry of the leader's own term may just be newer than the leader's report.
+  const hasForked = sharedIndex < raft.last_index && termAt(raft, raft.last_index) < leader.raft.term;
+  if (hasForked) {
+    const indexes = formatIndexes(sharedIndex + 1, raft.last_index);
+    sentences.push(`Without a majority, ${port} cannot commit ${indexes}.`);
+  }
+  return sentences;
 }
 
 function explainCutBetweenFollowers(leader) {
   return {
     title: describeFaults(),
-    text: `Nothing changes, because followers talk only to their leader, and ${leader.port} reaches both. `
-      + "This link matters only in an election, or if one of the two becomes the leader.",
+    text: `Followers talk only to their leader, and ${leader.port} reaches both. This link matters only in `
+      + "an election, or if one of the two becomes the leader.",
   };
 }
 
@@ -126,39 +209,45 @@ function explainRecovery(leader) {
   if (laggard !== undefined) {
     return {
       title: `${laggard.port} is catching up`,
-      text: `Nothing is broken any more. Once ${leader.port} has reached ${laggard.port}, it finds the last `
-        + "entry on which their logs agree, and sends everything after that.",
+      text: `Nothing is broken. Once ${leader.port} has reached ${laggard.port}, it finds the last entry on `
+        + "which their logs agree, and sends everything after that.",
     };
   }
 
   const title = `All nodes follow ${leader.port} in term ${leader.raft.term}`;
   const truncation = findRecentTruncation();
   if (truncation !== undefined) {
-    return { title, text: explainTruncation(truncation, leader) };
+    return { title, text: explainTruncation(truncation) };
   }
 
   const text = faultEvents().length === 0
     ? "Nothing is broken. Kill, pause or cut off any node, and this panel explains what happens."
-    : "Every node has the committed entries. A node that returns learns the current term, follows its "
-      + "leader, and gets the entries that it has missed.";
+    : "Both followers have caught up. A node that returns learns the current term, follows its leader, and "
+      + "gets the entries that it has missed.";
   return { title, text };
 }
 
-function explainTruncation({ port, first, last }, leader) {
-  return `${port} dropped ${formatIndexes(first, last)}, because the leader, ${leader.port}, has other `
-    + "entries there. What it dropped was never committed, so no client had been told that it was stored.";
+/** The leader's log may have been shorter, so only the first of the entries is known to have differed. */
+function explainTruncation({ port, first, last }) {
+  return `${port} dropped ${formatIndexes(first, last)}, because the leader has a different entry at `
+    + `${formatIndex(first)}. What it dropped was never committed, so no client had been told that it was `
+    + "stored.";
 }
 
 function hasCaughtUp(node, leader) {
-  if (!isResponding(node) || node.raft?.role !== "follower" || node.raft.term !== leader.raft.term) {
+  if (!isFollowing(node, leader)) {
     return false;
   }
   const hasCommittedInTerm = termAt(node.raft, node.raft.commit_index) === leader.raft.term;
   return hasCommittedInTerm && leader.raft.commit_index - node.raft.commit_index < LAG_MIN;
 }
 
+function findLastInjection() {
+  return faultEvents().findLast(event => INJECTION_KINDS.includes(event.kind));
+}
+
 /** Returns the event at which a node last dropped entries, if that was after the last fault began. */
 function findRecentTruncation() {
-  const injection = faultEvents().findLast(event => INJECTION_KINDS.includes(event.kind));
-  return events.findLast(event => event.kind === "truncated" && event.at_us > (injection?.at_us ?? 0));
+  const sinceUs = findLastInjection()?.at_us ?? 0;
+  return events.findLast(event => event.kind === "truncated" && event.at_us > sinceUs);
 }
