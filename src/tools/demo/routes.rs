@@ -26,7 +26,7 @@ use crate::web::page::page_response;
 
 const TEMPLATE: &str = include_str!("page/page.html");
 
-const STYLE: &str = include_str!("page/style.css");
+const STYLE: &str = concat!(include_str!("page/style.css"), include_str!("page/guide.css"));
 
 const SCRIPT: &str = concat!(
     include_str!("page/cluster.js"),
@@ -47,7 +47,9 @@ const SCRIPT: &str = concat!(
     include_str!("page/eventual.js"),
     include_str!("page/introduction.js"),
     include_str!("page/labs.js"),
+    include_str!("page/summary.js"),
     include_str!("page/guide.js"),
+    include_str!("page/url.js"),
     include_str!("page/main.js"),
 );
 

@@ -1,34 +1,65 @@
 // The panel that leads through the introduction and the labs, and explains what happens.
 //
-// While nothing is broken, it shows a step of the introduction (introduction.js) or the question of a lab
-// (labs.js). After a fault, it explains the cluster instead (situation.js, eventual.js), whichever button
-// has caused the fault. A lab's verdict replaces that explanation until the viewer's next action.
+// While nothing is broken, it shows a step of the introduction (introduction.js), the question of a lab
+// (labs.js) or the summary (summary.js). After a fault, it explains the cluster instead (situation.js,
+// eventual.js), whichever button has caused the fault. A lab's verdict replaces that explanation until the
+// viewer's next action.
 //
-// Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `question`, `guesses`,
-// `grade` and `offersReplay`. A button whose action is null is shown as unavailable.
+// Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `points`, `question`,
+// `guesses`, `grade` and `offersReplay`. A button whose action is null is shown as unavailable.
 
-/** The introduction as `{ stepIndex, firstIndex }`, or null. It shows the logs from `firstIndex` on. */
+/**
+ * The introduction as `{ stepIndex, firstIndex, hasWritten }`, or null. It shows the logs from `firstIndex`
+ * on. `hasWritten` is whether the viewer's write has been acknowledged.
+ */
 let introduction = null;
 
 /** The open lab as `{ lab, guess, port, trial, verdict }`, or null. The fields are filled in this order. */
 let labRun = null;
 
-/** When the introduction or the lab was opened. Earlier faults are not part of it. */
+let isSummaryOpen = false;
+
+/** The labs that have given a verdict since the page was loaded. */
+const answeredLabs = new Set();
+
+/** When the introduction, the lab or the summary was opened. Earlier faults are not part of it. */
 let openedAtUs = null;
 
 function resetGuide() {
   introduction = null;
   labRun = null;
+  isSummaryOpen = false;
   openedAtUs = cluster.now_us;
   returnToPresent();
   unpinLogs();
 }
 
-function openIntroduction() {
+/** Goes to a step of the introduction. If that is open already, the viewer's write stays in view. */
+function openIntroduction(stepIndex) {
+  if (introduction === null) {
+    resetGuide();
+    introduction = createIntroduction();
+    repairEverything();
+    actOnClients("pause");
+  }
+  introduction.stepIndex = stepIndex;
+  returnToPresent();
+}
+
+/** A viewer who enters at a later step sees the last entry, in place of a write of their own. */
+function createIntroduction() {
+  return { stepIndex: 0, firstIndex: Math.max(1, findLastIndexOfCluster()), hasWritten: false };
+}
+
+function findLastIndexOfCluster() {
+  return Math.max(...cluster.nodes.map(node => node.raft?.last_index ?? 0));
+}
+
+function openSummary() {
   resetGuide();
-  introduction = { stepIndex: 0, firstIndex: null };
+  isSummaryOpen = true;
   repairEverything();
-  actOnClients("pause");
+  actOnClients("resume");
 }
 
 /** Shows the running cluster, without the introduction or a lab. */
@@ -53,26 +84,28 @@ function createLabRun(lab) {
 /** Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. */
 function startGuide() {
   resetGuide();
-  if (hasFaults()) {
+  if (hasFaults() || openPlaceInUrl()) {
     return;
   }
 
   if (!isRaftMode()) {
     labRun = createLabRun(availableLabs()[0]);
   } else if (cluster.counter.is_paused) {
-    introduction = { stepIndex: 0, firstIndex: null };
+    introduction = createIntroduction();
   }
 }
 
-/** Follows the cluster: ends the introduction at a fault, and advances the lab. */
+/** Follows the cluster: ends the introduction or the summary at a fault, and advances the lab. */
 function updateGuide() {
   if (openedAtUs === null) {
     startGuide();
+    replacePlace();
   }
 
   const injections = injectionsSinceOpening();
   if (injections.length > 0) {
     introduction = null;
+    isSummaryOpen = false;
   }
   if (introduction !== null) {
     updateIntroduction();
@@ -80,18 +113,23 @@ function updateGuide() {
   if (labRun !== null) {
     updateLabRun(injections);
   }
+  pushPlace();
 }
 
 function updateIntroduction() {
+  if (introduction.hasWritten) {
+    return;
+  }
+
   // The logs begin with the viewer's write. The entries before it would need explaining.
   const areLogsHidden = partsHiddenAt(introduction.stepIndex).includes("logs");
   if (areLogsHidden) {
-    introduction.firstIndex = Math.max(...cluster.nodes.map(node => node.raft?.last_index ?? 0)) + 1;
+    introduction.firstIndex = findLastIndexOfCluster() + 1;
   }
 
   const write = findLastWrite();
-  const hasSentWrite = write?.request.at_us > openedAtUs && write.response?.outcome === "acknowledged";
-  if (hasSentWrite && INTRODUCTION[introduction.stepIndex].endsWithWrite) {
+  introduction.hasWritten = write?.request.at_us > openedAtUs && write.response?.outcome === "acknowledged";
+  if (introduction.hasWritten && INTRODUCTION[introduction.stepIndex].sendsWrite) {
     introduction.stepIndex += 1;
   }
 }
@@ -115,10 +153,12 @@ function updateLabRun(injections) {
 
   const firstAttempt = (cluster.counter.recent.at(-1)?.id ?? -1) + 1;
   labRun.trial ??= { port: labRun.port, injections, firstAttempt };
+  lab.observe?.(labRun.trial);
 
   const result = labRun.verdict === null ? lab.findAnswer(labRun.trial) : undefined;
   if (result !== undefined) {
     labRun.verdict = { ...result, atUs: cluster.now_us };
+    answeredLabs.add(lab);
   }
 }
 
@@ -140,15 +180,30 @@ function renderGuide() {
   setText(button, view.button);
   setButtonAction(button, view.action);
 
+  syncChildren(byId("guide-points"), view.points ?? [], {
+    keyOf: point => point,
+    create: (list, point) => appendElement(list, "li", {}, point),
+  });
   renderGuesses(view.guesses ?? []);
+  renderReplayOffer(view.offersReplay ? findSubjectToOffer() : null);
 
-  // A lab offers only what has happened in it.
-  const subject = findLatestSubject(labRun === null ? 0 : openedAtUs);
-  renderReplayOffer(view.offersReplay ? subject : null);
-
+  byId("guide-back").hidden = introduction === null || introduction.stepIndex === 0;
   byId("skip-introduction").hidden = introduction === null || view.offersReplay === true;
   byId("introduction").setAttribute("aria-pressed", introduction !== null);
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
+}
+
+/** Returns the write or the election that has to do with what the panel says, or null. */
+function findSubjectToOffer() {
+  // The introduction and a lab offer only what has happened in them.
+  const subject = findLatestSubject(introduction === null && labRun === null ? 0 : openedAtUs);
+  if (subject === null || !hasFaults()) {
+    return subject;
+  }
+
+  // During a fault, the viewer would take an earlier election for its result.
+  const event = subject.write ?? subject.election.victory;
+  return event.at_us > findLastInjection()?.at_us ? subject : null;
 }
 
 function renderGuesses(guesses) {
@@ -166,6 +221,9 @@ function chooseView() {
   const leader = findWorkingLeader();
   if (introduction !== null && leader !== undefined) {
     return introductionView(leader);
+  }
+  if (isSummaryOpen) {
+    return summaryView(answeredLabs);
   }
   if (labRun === null) {
     return explanationView();
@@ -185,20 +243,50 @@ function injectionsSinceOpening() {
 
 function introductionView(leader) {
   const { stepIndex } = introduction;
-  const { title, text, button = "Next", action, offersReplay } = INTRODUCTION[stepIndex];
-  const goToNextStep = () => {
-    introduction.stepIndex = stepIndex + 1;
-    scrollToResult();
-  };
+  const { title, text, sendsWrite, offersReplay } = INTRODUCTION[stepIndex];
+  const label = `Introduction, ${stepIndex + 1} of ${INTRODUCTION.length}`;
+  const view = { label, title, text: text(leader), offersReplay };
 
-  return {
-    label: `Introduction, ${stepIndex + 1} of ${INTRODUCTION.length}`,
-    title,
-    text: text(leader),
-    button,
-    action: action === undefined ? goToNextStep : () => action(leader),
-    offersReplay,
-  };
+  if (sendsWrite && !introduction.hasWritten) {
+    return { ...view, button: "Send one write", action: () => sendOneWrite(leader.port) };
+  }
+  if (stepIndex === INTRODUCTION.length - 1) {
+    return { ...view, button: "Start the clients", action: () => openLab(availableLabs()[0]) };
+  }
+  return { ...view, button: "Next", action: () => turnToStep(stepIndex + 1) };
+}
+
+/** Shows a step at once, so that a second press before the next poll goes on from there. */
+function turnToStep(stepIndex) {
+  openIntroduction(stepIndex);
+  updateGuide();
+  render();
+  scrollToResult();
+}
+
+function goBackInIntroduction() {
+  if (introduction?.stepIndex > 0) {
+    turnToStep(introduction.stepIndex - 1);
+  }
+
+  // The first step has no Back button, so that cannot keep the focus.
+  if (byId("guide-back").hidden) {
+    byId("guide-action").focus({ preventScroll: true });
+  }
+}
+
+/** During a replay, the arrow keys belong to that. With Alt or Meta, they belong to the browser. */
+function handleIntroductionKey(event) {
+  const leader = introduction === null ? undefined : findWorkingLeader();
+  if (leader === undefined || replay !== null || event.altKey || event.metaKey || event.repeat) {
+    return;
+  }
+
+  if (event.key === "ArrowLeft") {
+    goBackInIntroduction();
+  } else if (event.key === "ArrowRight") {
+    introductionView(leader).action();
+  }
 }
 
 function questionView() {
@@ -230,12 +318,17 @@ function verdictView() {
   if (guess === verdict.answer) {
     return { ...view, title: `You guessed “${guess}”, and that is right`, grade: "right" };
   }
+  if (guess === verdict.exception?.answer) {
+    const title = `You guessed “${guess}”, and that is right for ${verdict.exception.subject}`;
+    return { ...view, title, grade: "right" };
+  }
   return { ...view, title: `You guessed “${guess}”, but the answer is “${verdict.answer}”`, grade: "wrong" };
 }
 
 function explanationView() {
   const { title, text } = isRaftMode() ? explainRaftCluster() : explainEventualCluster();
-  return { ...chooseNextAction(), label: labRun?.lab.name ?? "Your own experiment", title, text };
+  const label = introduction === null ? labRun?.lab.name ?? "Your own experiment" : "Introduction";
+  return { ...chooseNextAction(), label, title, text };
 }
 
 /** Returns the buttons that go with a verdict or an explanation. */
@@ -246,6 +339,9 @@ function chooseNextAction() {
   }
 
   const labs = availableLabs();
+  if (labRun === null && answeredLabs.has(labs.at(-1))) {
+    return { offersReplay, button: "Back to the summary", action: openSummary };
+  }
   if (labRun === null) {
     return { offersReplay, button: "Start the labs", action: () => openLab(labs[0]) };
   }
@@ -257,11 +353,11 @@ function chooseNextAction() {
 
   const { lab, verdict } = labRun;
   const nextLab = labs[labs.indexOf(lab) + 1];
-  if (verdict === null || labs.length === 1) {
+  if (verdict === null) {
     return { offersReplay, button: "Repeat this lab", action: () => openLab(lab) };
   }
   if (nextLab === undefined) {
-    return { offersReplay, button: "Try your own", action: openFreePlay };
+    return { offersReplay, button: "See the summary", action: openSummary };
   }
   return { offersReplay, button: `Next: ${nextLab.name.toLowerCase()}`, action: () => openLab(nextLab) };
 }
@@ -276,6 +372,9 @@ function isLabWaiting() {
 }
 
 function initGuide() {
-  byId("introduction").onclick = openIntroduction;
+  byId("introduction").onclick = () => openIntroduction(0);
+  byId("guide-back").onclick = goBackInIntroduction;
   byId("skip-introduction").onclick = openFreePlay;
+  document.addEventListener("keydown", handleIntroductionKey);
+  initUrl();
 }

@@ -1,11 +1,11 @@
 // The introduction: a few steps that each add one idea, and the part of the page that shows it.
 //
-// It runs on the live cluster, with the clients paused. guide.js displays the steps. A step has:
+// It runs on the live cluster, with the clients paused. guide.js displays the steps. They give the rules
+// from which the labs' answers can be worked out, but never those answers. A step has:
 //
 // - `title` and `text(leader)`.
 // - `reveals`, the parts of the page that are hidden until this step. See `data-hidden` in style.css.
-// - `button` and `action(leader)`, if its button does more than go to the next step.
-// - `endsWithWrite`, if it is over once the viewer's write is acknowledged.
+// - `sendsWrite`, if its button sends the viewer's write. The step is over once that is acknowledged.
 // - `offersReplay`, if it is about that write.
 
 const INTRODUCTION = [
@@ -19,48 +19,42 @@ const INTRODUCTION = [
   {
     title: "One node leads",
     text: leader => `${leader.port} is the leader, and it alone decides the order of the writes. `
-      + "The other two are followers. They pass their clients' writes on to it, and copy its decisions.",
+      + "The other two are followers, which copy its decisions.",
     reveals: ["roles"],
   },
   {
-    title: "Send the first write",
-    text: () => "Each node keeps the writes in a numbered list, its log. Ask the leader to add 1 to the "
-      + `counter: that will be entry ${formatIndex(introduction.firstIndex)}, and earlier ones are left out `
-      + "here. It takes milliseconds, so the page replays it slowly.",
-    reveals: ["logs"],
-    button: "Send one write",
-    action: leader => sendOneWrite(leader.port),
-    endsWithWrite: true,
+    title: "A write goes into the log",
+    text: () => "Each node keeps the writes in a numbered list, its log, which is shown here from "
+      + `${formatIndex(introduction.firstIndex)} on. A program that sends writes is a client. As the client, `
+      + "you ask the leader to add 1 to the counter. That is fast, so the page replays it slowly.",
+    reveals: ["logs", "writes"],
+    sendsWrite: true,
   },
   {
     title: "A majority commits a write",
     text: () => "The leader commits an entry once a majority, two of the three nodes, has it on disk. Only "
-      + "then does it acknowledge the write to the client. A committed entry is final. One that is not "
-      + "committed may still be dropped.",
+      + "then does it acknowledge the write to the client. A committed entry is final.",
     reveals: ["counter"],
     offersReplay: true,
   },
   {
     title: "Silence starts an election",
     text: () => "The leader keeps sending heartbeats, and each one refills a follower's election timer. If "
-      + "the timer runs out, normally after one to two seconds, the follower asks for votes. If it sees the "
-      + "leader's connection close, it does not wait. The votes of a majority make it the new leader.",
-    reveals: ["timers"],
+      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new leader.",
+    reveals: ["timers", "heartbeats"],
   },
   {
     title: "Each election begins a term",
     text: leader => `A term is a numbered period with at most one leader. This is term ${leader.raft.term}, `
-      + "and each entry carries the term in which it was written. The higher term always wins: an old leader "
-      + "that hears of one steps down, and its log must give way to the new leader's.",
+      + "and each entry carries the term in which it was written. A leader that learns of a higher term "
+      + "steps down.",
     reveals: ["terms"],
   },
   {
     title: "Now break it",
-    text: () => "Raft promises that no acknowledged write is ever lost. Start the clients, which send five "
-      + "writes a second, and test that promise in four labs.",
+    text: () => "Raft promises that no acknowledged write is ever lost. Start some clients, which together "
+      + "send five writes a second to the nodes in turn, and test that promise in four labs.",
     reveals: ["audit"],
-    button: "Start the clients",
-    action: () => openLab(availableLabs()[0]),
   },
 ];
 

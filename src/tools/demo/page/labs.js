@@ -5,7 +5,10 @@
 // - `fault`, which is "kill", "pause" or "cut", and `targetsLeader`, whether it strikes the leader.
 // - `setup(port)`, `question` and `guesses`, and `button(port)`, the label of the button for the fault.
 // - `findAnswer(trial)`, which returns `{ answer, reason }` once the cluster has shown which guess is right.
+//   If another guess is right in part, the result also has `exception: { answer, subject }`.
+// - `observe(trial)`, if it must remember something that the cluster shows only during the fault.
 // - `isReadyForRepair(trial)`, if the fault may be repaired before the answer is known.
+// - `lesson()`, its line in the summary.
 //
 // A *trial* is one run of a lab: `{ port, injections, firstAttempt }`. These are the node that was struck,
 // the fault events, and the id of the clients' first request after them.
@@ -26,6 +29,7 @@ const LABS = [
     question: TIMING_QUESTION,
     guesses: TIMING_GUESSES,
     button: () => "Pause the leader",
+    lesson: () => "A leader that hangs is replaced once an election timer runs out.",
     findAnswer: findElectionTime,
     isReadyForRepair: hasHadElection,
   },
@@ -39,6 +43,7 @@ const LABS = [
     question: TIMING_QUESTION,
     guesses: TIMING_GUESSES,
     button: () => "Kill the leader",
+    lesson: () => "A crash closes connections, so the election starts early.",
     findAnswer: findElectionTime,
     isReadyForRepair: hasHadElection,
   },
@@ -51,6 +56,10 @@ const LABS = [
     question: "Will a node that is cut off acknowledge writes?",
     guesses: ["Yes", "No"],
     button: port => `Cut off ${port}`,
+    lesson: () => isRaftMode()
+      ? "A node without a majority acknowledges no write."
+      : "Without Raft, both sides of a cut acknowledge writes. When the copies meet, the last write wins, "
+        + "and the other side's increments are lost.",
     findAnswer: findWhetherAcknowledged,
   },
   {
@@ -63,6 +72,8 @@ const LABS = [
     question: "What becomes of the isolated leader's new entries?",
     guesses: ["Committed later", "Dropped"],
     button: () => "Cut off the leader",
+    lesson: () => "Entries that only an old leader has are dropped. None was acknowledged.",
+    observe: observeIsolatedLeader,
     findAnswer: findFateOfEntries,
     isReadyForRepair: hasHadElection,
   },
@@ -90,8 +101,9 @@ function hasHadElection({ injections }) {
   return lastElection?.victory.at_us > injections[0].at_us;
 }
 
-function findElectionTime({ injections }) {
-  if (!injections.includes(lastElection?.cause)) {
+function findElectionTime({ port, injections }) {
+  // A leader that is repaired early may win the election itself.
+  if (!injections.includes(lastElection?.cause) || lastElection.victory.port === port) {
     return undefined;
   }
 
@@ -113,15 +125,17 @@ function findWhetherAcknowledged({ port, firstAttempt }) {
     return undefined;
   }
 
-  if (finished.at(-1).outcome === "acknowledged") {
-    const reason = `${port} acknowledges writes without asking the others. Both sides now count on from the `
-      + "same number, and only one of the two counts will survive.";
-    return { answer: "Yes", reason };
+  // On a busy machine, more requests may slip through, and without Raft some may time out. Neither answers
+  // the question.
+  const isAcknowledged = finished.at(-1).outcome === "acknowledged";
+  if (isAcknowledged === isRaftMode()) {
+    return undefined;
   }
 
-  // Without Raft, a request fails only if the machine is too busy. That does not answer the question.
-  if (!isRaftMode()) {
-    return undefined;
+  if (isAcknowledged) {
+    const reason = `${port} acknowledges writes without asking the others. Each side now increments its own `
+      + "copy, and only one of the two copies will survive.";
+    return { answer: "Yes", reason };
   }
 
   const others = formatList(otherNodes(port).map(node => node.port));
@@ -130,15 +144,43 @@ function findWhetherAcknowledged({ port, firstAttempt }) {
   return { answer: "No", reason };
 }
 
-function findFateOfEntries(trial) {
-  const truncation = findRecentTruncation();
-  if (!hasHadElection(trial) || truncation?.port !== trial.port) {
+/** Notes which entries the old leader cannot commit. Once it has rejoined, it no longer shows that. */
+function observeIsolatedLeader(trial) {
+  const { raft } = nodeAt(trial.port);
+  if (hasHadElection(trial) && raft.term < lastElection.victory.term) {
+    trial.stranded ??= { term: raft.term, firstIndex: raft.commit_index + 1 };
+  }
+}
+
+/**
+ * An entry that was on its way during the cut may have reached a follower, whose reply was then lost. That
+ * entry is in the new leader's log, and is committed like any other.
+ */
+function findFateOfEntries({ port, stranded }) {
+  const node = nodeAt(port);
+  const leader = findWorkingLeader();
+  if (stranded === undefined || leader === undefined || !hasCaughtUp(node, leader)) {
     return undefined;
   }
 
-  const { port: newLeader, term } = lastElection.victory;
-  const reason = "They never reached a majority, so they were never committed or acknowledged. "
-    + `${newLeader} wrote others at the same indexes, in the higher term ${term}. So ${trial.port} dropped `
-    + `${formatIndexes(truncation.first, truncation.last)}, and took the new leader's entries.`;
-  return { answer: "Dropped", reason };
+  const lastKept = lastIndexOfTerm(node.raft, stranded.term);
+  const kept = lastKept >= stranded.firstIndex ? formatIndexes(stranded.firstIndex, lastKept) : null;
+  const survival = `${kept} had reached another node just in time, and so survived and got committed.`;
+
+  const truncation = findRecentTruncation();
+  if (truncation?.port !== port) {
+    return kept === null ? undefined : { answer: "Committed later", reason: survival };
+  }
+
+  const loss = `${port} dropped ${formatIndexes(truncation.first, truncation.last)}, and took the new `
+    + "leader's entries. What it dropped had reached no other node, so it was never committed or "
+    + "acknowledged.";
+  if (kept === null) {
+    return { answer: "Dropped", reason: loss };
+  }
+  return {
+    answer: "Dropped",
+    reason: `${loss} But ${survival}`,
+    exception: { answer: "Committed later", subject: kept },
+  };
 }

@@ -13,7 +13,8 @@
 //   message.js, diagram.js       draw a step between the cards, and all steps as a sequence diagram
 //   situation.js, eventual.js    explain the state of the cluster, in each mode
 //   introduction.js, labs.js     what a new viewer is led through
-//   guide.js                     the panel that does the leading and the explaining
+//   summary.js                   the end of the labs
+//   guide.js, url.js             the panel that does the leading and the explaining, and its place
 //
 // The server concatenates the files into one script, after those in `src/web/page/shared`.
 
