@@ -7,8 +7,8 @@ use super::page::{
     wait_for_more_increments_on_the_page, wait_for_part,
 };
 use super::running_demo::RunningDemo;
-use crate::common::assert_has;
 use crate::common::browser::Browser;
+use crate::common::{assert_has, run_client, wait_until};
 
 /// The parts of the page, in the order in which they appear.
 const PARTS: [&str; 8] =
@@ -25,7 +25,7 @@ fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
     load_page(&browser, &demo);
 
     expect_step(&browser, 1);
-    assert_eq!(browser.text("#load"), "The clients are paused.");
+    assert_eq!(browser.eval("/client/i.test(document.body.innerText)"), false);
     assert_eq!(browser.eval(LEGEND), json!([]));
     press_guide_button(&browser, "Next");
     expect_step(&browser, 2);
@@ -51,6 +51,71 @@ fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
     assert_eq!(visible_parts(&browser), PARTS);
     wait_for_more_increments_on_the_page(&browser);
     assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn the_introduction_goes_back_by_button_by_key_and_with_the_browser() {
+    const LEFT_ARROW: &str = "\u{e012}";
+    const RIGHT_ARROW: &str = "\u{e014}";
+
+    let Some(browser) = Browser::start() else { return };
+    let demo = RunningDemo::start("");
+    load_page(&browser, &demo);
+    expect_step(&browser, 1);
+
+    press_key(&browser, RIGHT_ARROW);
+    expect_step(&browser, 2);
+    press_key(&browser, RIGHT_ARROW);
+    expect_step(&browser, 3);
+    press_guide_button(&browser, "Send one write");
+    wait_for_part(&browser, "#replay-title", "One write, acknowledged");
+    browser.click("#close-replay");
+    expect_step(&browser, 4);
+
+    // The step of the write does not send the viewer forward again, and the write stays in view.
+    browser.click("#guide-back");
+    expect_step(&browser, 3);
+    press_key(&browser, LEFT_ARROW);
+    expect_step(&browser, 2);
+    browser.call("POST", "/back", &json!({}));
+    expect_step(&browser, 3);
+    browser.wait_until("document.querySelectorAll('.entry.committed').length === 3");
+
+    browser.call("POST", "/refresh", &json!({}));
+    expect_step(&browser, 3);
+
+    browser.click("#hang-lab");
+    browser.wait_until("location.hash === '#lab-1' && !cluster.counter.is_paused");
+    browser.call("POST", "/back", &json!({}));
+    expect_step(&browser, 3);
+    browser.wait_until("cluster.counter.is_paused");
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// A paused node has its clients' requests in its socket buffers, and handles them when it resumes.
+#[test]
+#[ignore = "drives a browser"]
+fn the_page_accounts_for_a_counter_that_exceeds_the_acknowledged_writes() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    let leader = demo.leader();
+    let follower = demo.ports.into_iter().find(|port| *port != leader).unwrap();
+    assert_eq!(browser.text("#surplus"), "");
+
+    demo.post(&format!("/nodes/{follower}/pause"));
+    wait_until("writes time out", || demo.counter("unknown") >= 2);
+    demo.post("/clients/pause");
+    demo.post(&format!("/nodes/{follower}/resume"));
+
+    wait_until("the page states the difference", || {
+        let stored = run_client(leader, "GET counter").stdout;
+        let value: u64 = stored.trim().trim_start_matches("Value: ").parse().unwrap_or(0);
+        let surplus = value.saturating_sub(demo.counter("acknowledged"));
+        let sentence = format!("The counter includes {surplus} write");
+        demo.counter("waiting") == 0 && browser.text("#surplus").starts_with(&sentence)
+    });
+    assert_has(browser.text("#surplus"), "A timeout does not mean failure");
+    assert_fits_without_scrolling(&browser);
 }
 
 #[test]
@@ -139,7 +204,47 @@ fn the_isolated_leader_lab_keeps_the_fork_in_view() {
     browser.wait_for_text("#guide-title", "You guessed “Dropped”, and that is right");
     let dropped = format!("#node-{isolated} .last-shared + .entry del:not([hidden]) small");
     browser.wait_for_text(&dropped, old[1].as_str().unwrap());
+
+    check_verdict_for_a_surviving_entry(&browser);
+    check_end_of_labs(&browser);
     assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// Whether an entry survives depends on milliseconds. So this grades the finished lab again, as if
+/// the old leader had not heard that the last entry before the fork was committed.
+fn check_verdict_for_a_surviving_entry(browser: &Browser) {
+    let survivor = browser.run(
+        "const survivor = events.findLast(event => event.kind === 'truncated').first - 1;
+         labRun.trial.stranded.firstIndex = survivor;
+         labRun.guess = 'Committed later';
+         labRun.verdict = null;
+         return survivor;",
+    );
+
+    let title = format!("You guessed “Committed later”, and that is right for #{survivor}");
+    browser.wait_for_text("#guide-title", &title);
+    assert_has(browser.text("#guide-text"), &format!("#{survivor} had reached another node"));
+}
+
+fn check_end_of_labs(browser: &Browser) {
+    press_guide_button(browser, "See the summary");
+    wait_for_part(browser, "#guide-text", "src/book/third.md");
+    assert_eq!(browser.eval("byId('guide-points').children.length"), 1, "one lab was done");
+
+    // The lab's election has nothing to do with this fault.
+    press_guide_button(browser, "Kill both followers");
+    wait_for_part(browser, "#guide-title", "No majority");
+    assert_eq!(browser.eval("byId('open-replay').hidden"), true);
+
+    press_guide_button(browser, "Repair everything");
+    press_guide_button(browser, "Back to the summary");
+    browser.wait_for_text("#guide-label", "Summary");
+}
+
+fn press_key(browser: &Browser, key: &str) {
+    let strokes = json!([{ "type": "keyDown", "value": key }, { "type": "keyUp", "value": key }]);
+    let keyboard = json!({ "type": "key", "id": "keyboard", "actions": strokes });
+    browser.call("POST", "/actions", &json!({ "actions": [keyboard] }));
 }
 
 /// Opens a lab, makes a guess, and returns the question.
@@ -154,6 +259,7 @@ pub fn open_lab_and_guess(browser: &Browser, lab: &str, guess: &str) -> String {
 #[track_caller]
 fn expect_step(browser: &Browser, number: usize) {
     browser.wait_for_text("#guide-label", &format!("Introduction, {number} of 7"));
+    assert_eq!(browser.eval("location.hash"), format!("#introduction-{number}"));
     assert_eq!(visible_parts(browser), PARTS[..number]);
     assert_fits_without_scrolling(browser);
 }

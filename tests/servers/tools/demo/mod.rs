@@ -7,6 +7,7 @@
 //! - A replay shows the past on the nodes' cards, and gives way to the present: `replay.rs`.
 //! - Nothing overlaps, with a wide font, long numbers or a narrow screen: `layout.rs`.
 //! - The page stays true whatever its user clicks: `random_actions.rs`.
+//! - Each sentence of an explanation agrees with what the nodes report: `sentences.rs`.
 //!
 //! `running_demo.rs` starts the demo, and talks to its supervisor.
 
@@ -16,6 +17,7 @@ mod page;
 mod random_actions;
 mod replay;
 mod running_demo;
+mod sentences;
 
 use std::fs;
 use std::net::TcpStream;
@@ -24,7 +26,8 @@ use serde_json::json;
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::{
-    RawConnection, Server, assert_has, http, run_client, signal, temp_file_with, wait_until,
+    RawConnection, Server, assert_has, binary, command_from, have, http, kvstore, require, run,
+    run_client, signal, skip, temp_file_with, wait_until,
 };
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
@@ -53,6 +56,38 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
     let plant = "MSET counter 1000000 counter:receipts:0 none";
     wait_until("the loss is planted", || run_client(new_leader, plant).stdout == "OK\n");
     assert!(demo.audit() >= 2 * INCREMENTS_AWAITED);
+}
+
+/// The default ports are fixed, so this runs in a network namespace.
+#[test]
+#[ignore = "starts three nodes"]
+fn without_a_port_the_demo_moves_to_free_ones_in_ci() {
+    require!(have("unshare", "util-linux") && have("ip", "iproute2"));
+
+    // `$0` is the binary. A lone server takes the last of the three default ports.
+    let steps = "ip link set lo up; \"$0\" server 8082 >&2 & \
+                 until (: <>/dev/tcp/localhost/8082); do sleep 0.1; done 2>/dev/null; \
+                 \"$0\" server --demo & \
+                 until (: <>/dev/tcp/localhost/8092) && \"$0\" client localhost 8092 PUT a b; \
+                 do sleep 0.1; done 2>/dev/null; \
+                 kill $(jobs -p); wait";
+    let mut command = command_from(format!("timeout 50 unshare -rn bash -c '{steps}'"));
+    let output = run(command.arg(binary()), "");
+    if output.stderr.contains("unshare failed") {
+        skip("this user may not create a network namespace");
+        return;
+    }
+
+    assert_has(&output.stdout, "OK\n");
+}
+
+#[test]
+fn with_a_port_that_is_in_use_the_demo_says_how_to_choose_another() {
+    let server = Server::start(&[]);
+
+    let output = run(&mut kvstore(format!("server {} --demo", server.port)), "");
+
+    output.expect(1, "", &format!("…port {} is in use…'server 7000 --demo'…", server.port));
 }
 
 /// The trace shows keys and values, and recording it costs time.

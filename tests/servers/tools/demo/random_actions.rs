@@ -5,6 +5,7 @@
 //! each check waits until the page and the nodes agree, and fails if they never do.
 
 use std::collections::BTreeSet;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use kvstore::random::Random;
@@ -26,7 +27,7 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Defines `snapshot()`, which describes what the page shows. Also checks every frame from now on:
 /// a leader's row must have each entry of its term that another row has, unless it is marked as
 /// last seen.
-const WATCH_ROWS: &str = r"
+pub const WATCH_ROWS: &str = r"
     window.drawnRows = () => [...document.querySelectorAll('.node')].map(row => ({
         isLeader: row.dataset.role === 'leader',
         term: row.querySelector('.term').textContent,
@@ -64,7 +65,7 @@ fn the_page_stays_true_through_random_actions() {
     let seed = seed_or(1);
     println!("SEED={seed}");
     let mut random = Random(seed);
-    let mut model = FaultModel { ports: demo.ports, ..FaultModel::default() };
+    let mut model = FaultModel::new(demo.ports);
 
     let started_at = Instant::now();
     let mut has_had_long_outage = false;
@@ -92,8 +93,8 @@ fn the_page_stays_true_through_random_actions() {
 
 /// What the test has done to the cluster.
 #[derive(Default)]
-struct FaultModel {
-    ports: [u16; 3],
+pub struct FaultModel {
+    pub ports: [u16; 3],
     killed: BTreeSet<u16>,
     paused: BTreeSet<u16>,
     /// The lower port of each link comes first.
@@ -109,23 +110,39 @@ struct FaultModel {
 }
 
 impl FaultModel {
+    pub fn new(ports: [u16; 3]) -> Self {
+        FaultModel { ports, ..FaultModel::default() }
+    }
+
     fn links(&self) -> [(u16, u16); 3] {
         let [a, b, c] = self.ports;
         [(a, b), (a, c), (b, c)]
     }
 
-    fn is_running(&self, port: u16) -> bool {
+    pub fn is_running(&self, port: u16) -> bool {
         !self.killed.contains(&port) && !self.paused.contains(&port)
     }
 
-    fn has_majority(&self) -> bool {
-        self.links()
-            .into_iter()
-            .any(|(a, b)| self.is_running(a) && self.is_running(b) && !self.cuts.contains(&(a, b)))
+    pub fn can_talk(&self, a: u16, b: u16) -> bool {
+        let is_cut = self.cuts.contains(&(a.min(b), a.max(b)));
+        a != b && self.is_running(a) && self.is_running(b) && !is_cut
+    }
+
+    pub fn has_majority(&self) -> bool {
+        self.links().into_iter().any(|(a, b)| self.can_talk(a, b))
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.links().into_iter().all(|(a, b)| self.can_talk(a, b))
+    }
+
+    /// Notes that both links of a node have been cut.
+    pub fn cut_off(&mut self, port: u16) {
+        self.cuts.extend(self.links().into_iter().filter(|(a, b)| *a == port || *b == port));
     }
 
     /// Applies a random action, and returns the label of the button that does the same.
-    fn act(&mut self, random: &mut Random) -> String {
+    pub fn act(&mut self, random: &mut Random) -> String {
         let had_majority = self.has_majority();
         let label = self.apply_random_action(random);
 
@@ -188,32 +205,71 @@ impl FaultModel {
 }
 
 /// What a node itself reports.
-struct NodeTrace {
-    raft: Value,
-    events: Vec<Value>,
+pub struct NodeTrace {
+    pub raft: Value,
+    pub events: Vec<Value>,
 }
 
 impl NodeTrace {
-    fn fetch(port: u16) -> NodeTrace {
+    pub fn fetch(port: u16) -> NodeTrace {
         // The first two lines are about the node's links.
         const LINK_LINES: usize = 2;
 
-        let body = http::request(&mut RawConnection::connect(port), "GET /trace").text();
+        let body = fetch_trace(port);
         let mut objects = body.lines().skip(LINK_LINES).map(|line| line.parse::<Value>().unwrap());
         NodeTrace { raft: objects.next().expect("the state of Raft"), events: objects.collect() }
     }
 
-    /// Describes the entry at `index` as the page's tooltip does, if the node has one.
-    fn describe_entry(&self, index: u64) -> Option<String> {
+    /// Like `fetch`, for a node that may have been restarted a moment ago.
+    pub fn fetch_when_up(port: u16) -> NodeTrace {
+        wait_until("the node has loaded its log", || {
+            let is_listening = TcpStream::connect(("127.0.0.1", port)).is_ok();
+            is_listening && fetch_trace(port).contains("commit_index")
+        });
+        NodeTrace::fetch(port)
+    }
+
+    pub fn role(&self) -> &str {
+        self.raft["role"].as_str().unwrap()
+    }
+
+    pub fn term(&self) -> u64 {
+        self.raft["term"].as_u64().unwrap()
+    }
+
+    pub fn commit_index(&self) -> u64 {
+        self.raft["commit_index"].as_u64().unwrap()
+    }
+
+    pub fn has_uncommitted_entries(&self) -> bool {
+        self.raft["last_index"] != self.raft["commit_index"]
+    }
+
+    pub fn has_dropped_entries(&self) -> bool {
+        self.events.iter().any(|event| event["kind"] == "truncated")
+    }
+
+    /// Whether the node has led `term` since it was last started.
+    pub fn has_won_term(&self, term: u64) -> bool {
+        self.events.iter().any(|event| event["role"] == "leader" && event["term"] == term)
+    }
+
+    /// Returns the term of the entry at `index`, if the node has one.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
         if index > self.raft["last_index"].as_u64()? {
             return None;
         }
 
         let terms = self.raft["terms"].as_array()?;
         let run = terms.iter().find(|run| run["first_index"].as_u64() <= Some(index))?;
-        let is_committed = index <= self.raft["commit_index"].as_u64()?;
-        let state = if is_committed { "committed" } else { "not committed" };
-        Some(format!("Entry {index}, term {}, {state}", run["term"]))
+        run["term"].as_u64()
+    }
+
+    /// Describes the entry at `index` as the page's tooltip does, if the node has one.
+    fn describe_entry(&self, index: u64) -> Option<String> {
+        let term = self.term_at(index)?;
+        let state = if index <= self.commit_index() { "committed" } else { "not committed" };
+        Some(format!("Entry {index}, term {term}, {state}"))
     }
 
     /// Returns the events at which the node began a pre-vote, later than `after_us`.
@@ -222,6 +278,10 @@ impl NodeTrace {
             event["role"] == "pre-candidate" && event["at_us"].as_u64() > Some(after_us)
         })
     }
+}
+
+fn fetch_trace(port: u16) -> String {
+    http::request(&mut RawConnection::connect(port), "GET /trace").text()
 }
 
 /// Checks that the page shows the faults of the model.
@@ -310,7 +370,8 @@ fn is_election_explained_truly(title: &str, text: &str, model: &FaultModel) -> b
     text.contains("asking for votes already") || text.contains("knew of no leader")
 }
 
-fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) -> bool {
+/// Checks a list of faults, such as "8080 is down; 8081 is cut off".
+pub fn are_faults_stated_truly(title: &str, model: &FaultModel) -> bool {
     for port in model.ports {
         let state = stated_fault(title, port);
         if (state == Some("down")) != model.killed.contains(&port)
@@ -319,7 +380,11 @@ fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) 
             return false;
         }
     }
-    if title.contains(" cut") == model.cuts.is_empty() {
+    title.contains(" cut") != model.cuts.is_empty()
+}
+
+fn is_steady_state_explained_truly(title: &str, text: &str, model: &FaultModel) -> bool {
+    if !are_faults_stated_truly(title, model) {
         return false;
     }
 
@@ -340,7 +405,7 @@ fn stated_fault(title: &str, port: u16) -> Option<&str> {
 }
 
 /// Repeats `check` on new snapshots until it succeeds, or fails with its last complaint.
-fn wait_for_agreement<T>(browser: &Browser, check: impl Fn(&Value) -> Result<T, String>) -> T {
+pub fn wait_for_agreement<T>(browser: &Browser, check: impl Fn(&Value) -> Result<T, String>) -> T {
     let started_at = Instant::now();
     poll("the page agrees with the nodes", || {
         let page = browser.eval("snapshot()");
