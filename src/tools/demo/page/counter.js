@@ -57,8 +57,8 @@ function describeSurplus({ stored_unknown: count = 0 }) {
   if (count === 0) {
     return "";
   }
-  return `The counter includes ${formatCount(count, "write")} whose outcome was unknown to the client. A `
-    + "timeout does not mean failure.";
+  return `The counter includes ${formatCount(count, "write")} with an unknown outcome. A timeout does not `
+    + "mean failure.";
 }
 
 function describeLoad() {

@@ -187,7 +187,10 @@ function renderGuide() {
   renderGuesses(view.guesses ?? []);
   renderReplayOffer(view.offersReplay ? findSubjectToOffer() : null);
 
-  byId("guide-back").hidden = introduction === null || introduction.stepIndex === 0;
+  // The first step has this button too. Otherwise it would appear under the pointer, in place of Next.
+  byId("guide-back").hidden = introduction === null;
+  byId("guide-back").setAttribute("aria-disabled", introduction?.stepIndex === 0);
+
   byId("skip-introduction").hidden = introduction === null || view.offersReplay === true;
   byId("introduction").setAttribute("aria-pressed", introduction !== null);
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
@@ -267,11 +270,6 @@ function turnToStep(stepIndex) {
 function goBackInIntroduction() {
   if (introduction?.stepIndex > 0) {
     turnToStep(introduction.stepIndex - 1);
-  }
-
-  // The first step has no Back button, so that cannot keep the focus.
-  if (byId("guide-back").hidden) {
-    byId("guide-action").focus({ preventScroll: true });
   }
 }
 

@@ -4,7 +4,7 @@
 // still go back to them.
 
 const RAFT_ENDING = {
-  suggestion: "Try this: kill both followers. Can the leader go on alone?",
+  suggestion: "Try this: kill both followers. Will the last node's term keep rising?",
   button: "Kill both followers",
   findAction: leader => leader && (() => killFollowers(leader)),
   nextLesson: "Next lesson: build Raft yourself, with src/book/third.md.",

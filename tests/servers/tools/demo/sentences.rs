@@ -220,9 +220,8 @@ impl<'a> Facts<'a> {
             "A node first asks whether it could win, and gets no answer" => {
                 self.nodes.values().any(|node| node.role() == "pre-candidate")
             }
-            "What it dropped was never committed, so no client had been told that it was stored" => {
-                self.nodes.values().any(NodeTrace::has_dropped_entries)
-            }
+            "What it dropped was never committed, so no client had been told that it was \
+             stored" => self.nodes.values().any(NodeTrace::has_dropped_entries),
             _ => return None,
         };
         Some(is_true)
