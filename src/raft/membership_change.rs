@@ -21,15 +21,16 @@ use std::sync::Arc;
 use super::entry::Payload;
 use super::membership::{Membership, RaftMember};
 use super::replica::Replica;
+use super::role::Role;
 use crate::base::types::{Index, NodeId};
 use crate::config::{BANS_MAX, MEMBERS_MAX};
 
 /// What an operator can do if too few voters are reachable. No node can tell whether they are gone
 /// or only cut off, so the advice has to name the risk.
 pub(crate) const LOST_MAJORITY_ADVICE: &str = "Start the missing voters with their data, or repair \
-    the network; PEER FORGET cannot remove them without a majority. If they are gone for good, see \
-    --force-new-cluster under 'Losing a majority' in the manual. That is unsafe if they are only \
-    cut off from this node, because two clusters would then accept writes";
+    the network; PEER FORGET cannot remove them without a majority. If they are gone for good, \
+    recover with --force-new-cluster, as 'Losing a majority' in the manual describes. Make sure \
+    first that they are not just cut off from this node, or two clusters will accept writes";
 
 /// A change to the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,14 @@ pub enum MemberChange {
     Promote(NodeId),
     /// Removes a member for good. Its id can never join again.
     Remove(NodeId),
+}
+
+/// A read round with which a leader finds out who would be left after a removal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RemovalCheck {
+    id: NodeId,
+    round: u64,
+    started_ms: u64,
 }
 
 /// Changing the membership.
@@ -70,6 +79,43 @@ impl Replica {
         self.append_new_entry(Payload::Membership(Arc::new(new_members)));
         self.sync_progress_with_members();
         Ok(self.membership_index())
+    }
+
+    /// Whether a majority of the voters that would remain without `id` has replied since the
+    /// removal was first asked for. The caller asks again until it has, or until the error says why
+    /// the removal is refused.
+    ///
+    /// A voter counts as active for an election timeout after it has died. If the leader removed
+    /// another voter in that time, it could be left with a membership that has no live majority.
+    pub(crate) fn confirm_removal(&mut self, id: NodeId) -> Result<bool, String> {
+        let change = MemberChange::Remove(id);
+        let new_members = self.members().with_change(&change)?;
+        self.check_new_quorum_active(&change, &new_members)?;
+
+        let Some(round) = self.removal_round(id) else {
+            return Ok(false);
+        };
+        Ok(new_members.has_majority(|voter| {
+            let progress = self.role.progress(voter);
+            voter == self.id || progress.is_some_and(|peer| peer.acked_read_round >= round)
+        }))
+    }
+
+    /// Returns the read round that checks the removal of `id`, after starting one if there is no
+    /// recent one. Returns `None` unless this node is a ready leader.
+    fn removal_round(&mut self, id: NodeId) -> Option<u64> {
+        if let Some(check) = self.role.leader_state()?.removal_check
+            && check.id == id
+            && self.is_within_election_timeout(check.started_ms)
+        {
+            return Some(check.round);
+        }
+
+        let round = self.start_read_round()?.number;
+        if let Role::Leader(state) = &mut self.role {
+            state.removal_check = Some(RemovalCheck { id, round, started_ms: self.now_ms });
+        }
+        Some(round)
     }
 
     /// Whether the latest membership change is not yet known to be committed.

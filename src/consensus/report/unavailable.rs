@@ -70,7 +70,7 @@ impl Refusals {
         let message = match request {
             RefusedRequest::Read => reason,
             RefusedRequest::Write => format!("{reason} ({NOT_STORED})"),
-            RefusedRequest::RemoveMember => format!("{} (not removed)", self.with_advice(reason)),
+            RefusedRequest::RemoveMember => self.with_advice(format!("{reason} (not removed)")),
         };
         Error::refused_as(Code::ClusterDown, message)
     }

@@ -101,6 +101,9 @@ impl StoreReplica {
         if !self.raft.is_ready_leader() || self.raft.has_pending_membership_change() {
             return Ok(reply);
         }
+        if !self.raft.confirm_removal(id).map_err(Error::refused)? {
+            return Ok(reply);
+        }
 
         let index = self.change_members(&MemberChange::Remove(id)).map_err(Error::refused)?;
         self.raft.notify_on_commit(from, index);

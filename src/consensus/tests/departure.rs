@@ -280,15 +280,38 @@ fn a_stopping_follower_does_not_retry_a_refused_write() {
     assert_fails_with(client.result(), "stopping: ask another node (not stored)");
 }
 
+/// Forwards a `PEER FORGET` from node 2, and returns whether the leader has appended the removal.
+fn ask_to_remove(leader: &TestNode, node_id: NodeId) -> bool {
+    let reply = leader.request(2, PeerRequest::Remove { node_id }).expect("not refused");
+    matches!(reply, PeerReply::Forward(ForwardReply { appended: Some(_), .. }))
+}
+
+/// Node 3 has replied a moment ago, but may have died since.
+#[test]
+fn a_removal_waits_until_the_remaining_majority_has_replied_again() {
+    let (leader, [mut link_to_2, mut link_to_3]) = leader_with_two_followers();
+    assert!(!ask_to_remove(&leader, 2));
+
+    link_to_2.accept_append();
+    assert!(!ask_to_remove(&leader, 2), "node 2 will not count any more");
+
+    link_to_3.accept_append();
+    assert!(ask_to_remove(&leader, 2));
+}
+
 /// A write behind the removal would never be committed by this leader, which would then never hear
 /// what has become of it.
 #[test]
 fn a_leader_that_removes_itself_answers_earlier_writes_refuses_later_ones_and_resigns() {
     let (leader, mut links) = leader_with_two_followers();
+    ask_to_remove(&leader, OWN_ID);
+    for link in &mut links {
+        link.accept_append();
+    }
     let mut batch = leader.consensus.new_batch();
     write(&leader, b"earlier", &mut batch);
 
-    leader.request(2, PeerRequest::Remove { node_id: OWN_ID }).expect("accepted");
+    assert!(ask_to_remove(&leader, OWN_ID));
     assert_fails_with(batch.write(&set_request(b"later")).map(|_| ()), "not stored");
     let reply = leader.request(2, forwarded_write()).expect("answered");
     assert!(matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. })), "{reply:?}");

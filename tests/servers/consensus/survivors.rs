@@ -100,7 +100,7 @@ fn a_survivor_points_to_the_way_out_and_says_when_it_is_unsafe() {
     cluster.start_stopped();
 
     let advice = wait_for_text("--force-new-cluster", || readiness(&cluster[0]));
-    assert_has(advice, "unsafe if they are only cut off");
+    assert_has(advice, "Make sure first that they are not just cut off");
     let forget = format!("PEER FORGET {}", cluster[1].address());
     assert_has(query(&cluster[0], &forget), "--force-new-cluster");
     let peers = wait_for_peers(&cluster[0], "expected node");
