@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use super::driver::Driver;
 use super::links::Links;
+use super::report::lost_majority::LostMajorityWarning;
 use super::report::replacement::warn_of_replaced_voters;
+use super::report::unavailable::Refusals;
 use super::{member_changes, wal_format};
 use crate::base::types::{Index, LogPosition, NodeId};
 use crate::config::FsyncPolicy;
@@ -32,12 +34,14 @@ const DISK_STALL_TIMEOUT_MS: u64 = 5_000;
 pub(super) struct Ticker {
     driver: Arc<Driver>,
     links: Arc<Links>,
+    refusals: Arc<Refusals>,
     fsync_policy: FsyncPolicy,
     /// The last commit index that this thread has appended to the WAL.
     recorded_commit_index: Index,
     disk_progress: DiskProgress,
     /// The voters of which the operator has been told that a new node has their address.
     replaced_voters: BTreeSet<NodeId>,
+    lost_majority_warning: LostMajorityWarning,
 }
 
 /// The last time at which the disk was seen to be idle or making progress.
@@ -54,14 +58,21 @@ struct TickResult {
 }
 
 impl Ticker {
-    pub(super) fn new(driver: Arc<Driver>, links: Arc<Links>, fsync_policy: FsyncPolicy) -> Self {
+    pub(super) fn new(
+        driver: Arc<Driver>,
+        links: Arc<Links>,
+        refusals: Arc<Refusals>,
+        fsync_policy: FsyncPolicy,
+    ) -> Self {
         Ticker {
             driver,
             links,
+            refusals,
             fsync_policy,
             recorded_commit_index: 0,
             disk_progress: DiskProgress::default(),
             replaced_voters: BTreeSet::new(),
+            lost_majority_warning: LostMajorityWarning::default(),
         }
     }
 
@@ -75,6 +86,7 @@ impl Ticker {
             self.update_links(&start_link);
             member_changes::propose_address_changes(&self.driver, &self.links);
             warn_of_replaced_voters(&self.driver, &mut self.replaced_voters);
+            self.lost_majority_warning.log_if_due(&self.driver, &self.refusals);
             if let Some(learner) = tick.learner_to_promote {
                 member_changes::promote_learner(&self.driver, learner);
             }

@@ -3,6 +3,7 @@
 //! In a rolling restart, a script stops one node, waits until it is ready again, and moves on to
 //! the next. That is safe only if "ready" means that the node counts towards the majority again.
 
+use super::lost_majority::without_futile_advice;
 use super::replacement::learner_reason;
 use crate::base::clock;
 use crate::base::locks::lock;
@@ -63,7 +64,6 @@ impl Consensus {
         let links = self.links.handles();
         let members = self.driver.members();
         let member_list = lock(self.links.member_list()).by_link.clone();
-        let has_lost_majority = self.refusals.has_lost_majority();
 
         let mut statuses = Vec::new();
         for link in &links {
@@ -83,24 +83,13 @@ impl Consensus {
             if let Some(member) = peer.id().and_then(|id| members.nodes.get(&id)) {
                 status.address = member.address.clone();
             }
-            if has_lost_majority {
-                status.error = status.error.map(without_advice_to_forget);
-            }
+
+            // The majority may have been lost since the link's last attempt.
+            status.error = status.error.map(|error| without_futile_advice(error, &self.refusals));
             statuses.push(status);
         }
         statuses
     }
-}
-
-/// A link that finds another node at its peer's address suggests `PEER FORGET`, which cannot
-/// succeed without a majority. Points to the advice of `/readyz` instead.
-fn without_advice_to_forget(error: String) -> String {
-    for advice_start in ["; run PEER FORGET", ". If this node has replaced"] {
-        if let Some((problem, _advice)) = error.split_once(advice_start) {
-            return format!("{problem}; see /readyz");
-        }
-    }
-    error
 }
 
 /// Describes a node for `PEERS` and the status page.

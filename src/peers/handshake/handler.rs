@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use log::{info, warn};
 
-use super::verdict::{REMOVED, Verdict};
+use super::verdict::{Verdict, removed_reason};
 use crate::base::clock::ClusterClock;
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
@@ -56,6 +56,12 @@ pub trait PeerHandler: Send + Sync {
     /// Called after the reply to this node's HELLO has been applied to the member list. `is_member`
     /// tells whether the link may use the connection. An error closes the connection.
     fn on_hello_reply(self: Arc<Self>, peer: &Hello, is_member: bool) -> Result<()>;
+
+    /// Returns what to report and log for a link that has failed with `error`. A mode can take out
+    /// advice that would not work in its present state.
+    fn describe_link_error(&self, error: &Error) -> String {
+        error.to_string()
+    }
 
     /// Called when a peer has sent all the data that it had at its previous handshake.
     fn on_sync_complete(&self, _peer: &Hello) {}
@@ -126,7 +132,8 @@ pub trait PeerHandler: Send + Sync {
 
         // A node that has not heard of the ban would accept this one as a new member.
         if recipient == HelloRecipient::Anyone && lock(self.member_list()).is_removed() {
-            return Err(Error::refused(REMOVED));
+            let is_raft = self.hello_template().is_ok_and(|hello| hello.is_raft);
+            return Err(Error::refused(removed_reason(is_raft)));
         }
 
         Ok(Hello { recipient, ..self.local_hello()? })

@@ -71,6 +71,16 @@ pub const REMOVED: &str = "this id was removed from the cluster by PEER FORGET, 
                            `kvstore export --stale`. To rejoin, restart it with an empty \
                            --data-dir and the --peer address of a member";
 
+/// Like [`REMOVED`], in Raft mode. The cluster has every write that such a node has acknowledged,
+/// and an export would fail, because the node cannot tell whether the end of its log is committed.
+pub(crate) const REMOVED_FROM_RAFT: &str = "this id was removed from the cluster by PEER FORGET, \
+    and cannot be used again. To rejoin, restart this node with an empty --data-dir and the --peer \
+    address of a member";
+
+pub(super) fn removed_reason(is_raft: bool) -> &'static str {
+    if is_raft { REMOVED_FROM_RAFT } else { REMOVED }
+}
+
 /// What this node concludes from a peer's HELLO, or from a peer's reply to its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -163,10 +173,11 @@ fn classify_bans(members: &MemberList, own: &Hello, peer: &Hello) -> Option<Verd
     }
 
     // Believe the ban only if it comes from this node's own cluster: the peer is a member, or has
-    // also banned a node that is a member here.
+    // also banned a node that is a member here. Raft nodes have already compared their cluster ids,
+    // and one that was removed while it was joining knows no members.
     let is_member = members.link_for_node(peer.node_id).is_some();
     let has_banned_a_member = peer.bans.iter().any(|id| members.link_for_node(*id).is_some());
-    if is_member || has_banned_a_member {
+    if is_member || has_banned_a_member || own.is_raft {
         return Some(Verdict::SelfRemoved);
     }
     None
@@ -208,7 +219,7 @@ pub fn verdict_error(verdict: Verdict, own: &Hello, peer: &Hello) -> Error {
             "another process with node id {:016x} is still connected; checking whether it is alive",
             peer.node_id
         )),
-        Verdict::SelfRemoved => Error::refused(REMOVED),
+        Verdict::SelfRemoved => Error::refused(removed_reason(own.is_raft)),
         Verdict::PeerRemoved => banned_error(peer.node_id),
         Verdict::ClusterIdMismatch => Error::Unreachable(format!(
             "{own_address} and {peer_address} belong to different clusters, which keep running \
@@ -249,12 +260,18 @@ pub(in crate::peers) fn is_duplicate_check(refusal: &Refusal) -> bool {
 
 /// Tells the operator what to do with the process that counts as the copy.
 fn duplicate_id_reason(copy: &Hello) -> String {
+    let address = escape_text(&copy.address);
+
+    // In Raft mode, a copy has no writes of its own to save.
+    let first_step = if copy.is_raft {
+        format!("Restart {address}")
+    } else {
+        format!("Back up {address} with `kvstore export --stale`, then restart it")
+    };
     format!(
-        "two running nodes have the id {:016x}, because one uses a copied data directory. Back up \
-         {} with `kvstore export --stale`, then restart it with an empty --data-dir and the \
-         --peer address of a member",
-        copy.node_id,
-        escape_text(&copy.address)
+        "two running nodes have the id {:016x}, because one uses a copied data directory. \
+         {first_step} with an empty --data-dir and the --peer address of a member",
+        copy.node_id
     )
 }
 

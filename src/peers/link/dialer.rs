@@ -285,7 +285,7 @@ impl<P: LinkProtocol> Dialer<P> {
 
         self.peer.set_state(match error {
             Error::Refused(refusal) => PeerState::Refused(refusal),
-            error => PeerState::Connecting(error.to_string()),
+            error => PeerState::Connecting(self.handler.describe_link_error(&error)),
         });
         self.update_duplicate_warning(now_ms);
 
