@@ -52,6 +52,7 @@ mod status;
 mod terminal;
 mod transcript;
 mod wait;
+mod writers;
 
 pub use self::asserts::*;
 pub use self::binary::*;
@@ -78,6 +79,7 @@ pub use self::status::*;
 pub use self::terminal::*;
 pub use self::transcript::*;
 pub use self::wait::*;
+pub use self::writers::*;
 
 /// The number of bytes in a mebibyte.
 pub const MIB: usize = 1 << 20;

@@ -8,6 +8,7 @@
 //! - With `--bootstrap-expect`, one command line creates one cluster: `founding.rs`.
 //! - That holds whatever an operator wipes, removes and restarts: `operator.rs`.
 //! - A node that is out of place names a remedy, and the remedy works: `remedies.rs`.
+//! - That holds under load, during a bootstrap and without a majority: `busy_remedies.rs`.
 //! - New nodes join the right cluster, and two clusters never merge: `joining.rs`.
 //! - Any member but the last voter can be removed, and its id never returns: `removal.rs`.
 //! - Members stay connected, and find each other at new addresses: `links.rs`.
@@ -16,6 +17,7 @@
 //! These tests stage one scenario each. [`crate::faults`] checks what concurrent clients observe
 //! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
+mod busy_remedies;
 mod failover;
 mod founding;
 mod handover;

@@ -1,7 +1,19 @@
 //! Each test provokes a message about membership, and does exactly what the message says.
 //!
-//! The remedies of a removed node are in `removal.rs`, and those after the loss of a majority are
-//! in `survivors.rs`.
+//! Advice has to work in every state in which a node gives it. The table says which file tests
+//! each remedy in each state. A dash means that no node gives the advice in that state.
+//!
+//! | remedy | given for | at rest | under load | during a bootstrap | without a majority |
+//! |---|---|---|---|---|---|
+//! | `PEER FORGET` of an id | a replaced or dead voter | here | `busy_remedies` | `busy_remedies` | not given: `survivors`, `busy_remedies` |
+//! | bring a voter back | a refused removal, a lost majority | `busy_remedies` | `busy_remedies` | - | `busy_remedies` |
+//! | restart empty, with `--peer` | a removed, copied, damaged or diverged node, data loss | here, `removal` | `busy_remedies` | `busy_remedies` | joins once there is one: `survivors` |
+//! | `kvstore export --stale` | data loss, a diverged node, two clusters, a failed export | here | `busy_remedies` | here, for data loss | `survivors` |
+//! | `--force-new-cluster` | a lost majority, a damaged or diverged log | `survivors` | `busy_remedies` | - | `survivors` |
+//! | another `--cluster` | data loss | here | the node refuses all writes | here | needs none |
+//! | `--bootstrap-expect`, `--peer` | a node that has no cluster yet | - | - | here | - |
+//!
+//! `replication/remedies.rs` has the table for eventual mode.
 
 use std::fs;
 use std::path::PathBuf;
@@ -226,22 +238,7 @@ fn a_node_that_was_stopped_while_joining_continues_with_a_seed() {
 
 #[test]
 fn a_diverged_node_is_backed_up_and_rejoins() {
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=everysec"]);
-    let witness = cluster.leader();
-    let others = [(witness + 1) % 3, (witness + 2) % 3];
-    let earlier_logs = others.map(|index| fs::read(log_path(&cluster[index])).unwrap());
-    cluster.put("order", "paid");
-    cluster.wait_until_converged();
-
-    // A power loss takes the write from the other two, which then go on without the witness.
-    cluster[witness].set_paused(true);
-    for (index, log) in others.into_iter().zip(earlier_logs) {
-        cluster[index].kill();
-        fs::write(log_path(&cluster[index]), log).unwrap();
-    }
-    cluster.start_stopped();
-    wait_for_reply(&cluster[others[0]], "SET name Dylan", "OK");
-    cluster[witness].set_paused(false);
+    let (mut cluster, witness) = diverge_leader(|_| {});
 
     let advice = wait_until_not_ready(&cluster[witness], "Raft log has diverged");
     assert_has(advice, "`kvstore export --stale`, then restart it with an empty --data-dir");
@@ -252,9 +249,33 @@ fn a_diverged_node_is_backed_up_and_rejoins() {
     assert_eq!(query(&cluster[witness], "GET name"), "Dylan");
 }
 
+/// Starts a cluster whose leader commits the key `order`, which a power loss then takes from the
+/// other two. They go on without that leader, whose index is returned. `while_alone` gets the
+/// leader while the others are down.
+pub(super) fn diverge_leader(while_alone: impl FnOnce(&Node)) -> (RaftCluster, usize) {
+    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=everysec"]);
+    let witness = cluster.leader();
+    let others = [(witness + 1) % 3, (witness + 2) % 3];
+    let earlier_logs = others.map(|index| fs::read(log_path(&cluster[index])).unwrap());
+    cluster.put("order", "paid");
+    cluster.wait_until_converged();
+
+    for (index, log) in others.into_iter().zip(earlier_logs) {
+        cluster[index].kill();
+        fs::write(log_path(&cluster[index]), log).unwrap();
+    }
+    while_alone(&cluster[witness]);
+
+    cluster[witness].set_paused(true);
+    cluster.start_stopped();
+    wait_for_reply(&cluster[others[0]], "SET name Dylan", "OK");
+    cluster[witness].set_paused(false);
+    (cluster, witness)
+}
+
 /// Restarts a node with an empty directory and the others as its seeds. Then removes its old id, as
 /// its `/readyz` says.
-fn rejoin_empty(cluster: &mut RaftCluster, index: usize) {
+pub(super) fn rejoin_empty(cluster: &mut RaftCluster, index: usize) {
     let mut seeds: Vec<String> = cluster.nodes.iter().map(Node::address).collect();
     seeds.remove(index);
 

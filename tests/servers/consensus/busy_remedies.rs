@@ -1,0 +1,235 @@
+//! The advice of a Raft node also works under load, during a bootstrap and without a majority.
+//!
+//! `remedies.rs` has the table of all remedies and states.
+
+use super::remedies::{diverge_leader, rejoin_empty};
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, assert_has, export, find_forget_command, kvstore, put_keys,
+    query, remove_member, replication_field, replication_number, run, wait_for_reply, wait_until,
+    wait_until_not_ready, wait_until_ready, while_writing_to,
+};
+
+const REJOIN: &str = "an empty --data-dir and the --peer address of a member";
+
+/// Clients that wait for a lost majority give up soon.
+const IMPATIENT_REQUESTS: &str = "--request-timeout=1";
+
+fn start_three(options: &[&str]) -> RaftCluster {
+    let mut cluster = RaftCluster::founders(3, options);
+    cluster.start_stopped();
+    cluster.wait_until_ready();
+    cluster.put("name", "Dylan");
+    cluster.wait_until_converged();
+    cluster
+}
+
+fn ports(cluster: &RaftCluster) -> Vec<u16> {
+    cluster.nodes.iter().map(|node| node.port).collect()
+}
+
+/// Runs the export that `advice` recommends, if it recommends one.
+#[track_caller]
+fn export_if_recommended(node: &Node, advice: &str) {
+    if advice.contains("kvstore export") {
+        export(node, "--stale").success();
+    }
+}
+
+#[test]
+#[ignore = "replaces a node under load"]
+fn a_voter_that_has_lost_its_data_is_replaced_under_load_in_ci() {
+    let mut cluster = start_three(&[]);
+
+    while_writing_to(&ports(&cluster), || {
+        let wiped = cluster.follower();
+        rejoin_empty(&mut cluster, wiped);
+        wait_for_reply(&cluster[wiped], "GET name", "Dylan");
+    });
+}
+
+/// Such a node never learns whether the last entries of its log were committed.
+#[test]
+#[ignore = "replaces two nodes under load"]
+fn a_removed_node_and_a_copy_rejoin_under_load_in_ci() {
+    let mut cluster = start_three(&[]);
+
+    while_writing_to(&ports(&cluster), || {
+        let removed = cluster.follower();
+        remove_member(&cluster[cluster.leader()], &cluster[removed].address());
+        let advice = wait_until_not_ready(&cluster[removed], REJOIN);
+        export_if_recommended(&cluster[removed], &advice);
+        cluster[removed].restart_empty();
+        cluster.wait_until_ready();
+
+        // The pause makes the copy consistent, as a snapshot of the disk would be.
+        cluster[removed].set_paused(true);
+        let mut copy = cluster[removed].copy();
+        cluster[removed].set_paused(false);
+
+        // The copy has no `--peer`, without which `--bootstrap-expect` is refused.
+        copy.options = vec!["--raft".into()];
+        copy.restart();
+        let advice = wait_until_not_ready(&copy, "two running nodes have the id");
+        export_if_recommended(&copy, &advice);
+        copy.seeds = cluster.addresses();
+        copy.restart_empty();
+        wait_until_ready(&copy);
+        wait_for_reply(&copy, "GET name", "Dylan");
+    });
+}
+
+#[test]
+#[ignore = "merges two clusters under load"]
+fn two_clusters_are_merged_under_load_in_ci() {
+    let main = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    main.put("name", "Dylan");
+    let mut stray = RaftCluster::start(1, &[FAST_ELECTIONS]);
+    stray.put("order", "paid");
+    let mut stray = stray.nodes.remove(0).peer(main[0].port).start();
+
+    while_writing_to(&[main[0].port, stray.port], || {
+        wait_until_not_ready(&stray, "back up one with `kvstore export --stale`");
+        wait_for_reply(&stray, "GET order", "paid");
+        let backup = export(&stray, "--stale").success();
+
+        stray.restart_empty();
+        wait_until_ready(&stray);
+        run(&mut kvstore(format!("client {}", main[0].address())), &backup).success();
+        wait_for_reply(&stray, "GET order", "paid");
+    });
+}
+
+#[test]
+#[ignore = "restarts a node twice under load"]
+fn an_empty_first_node_is_backed_up_and_rejoins_under_load_in_ci() {
+    let mut cluster = RaftCluster::start(3, &[]);
+    cluster.put("name", "Dylan");
+
+    while_writing_to(&ports(&cluster), || {
+        cluster[0].restart_empty();
+        let advice = wait_until_not_ready(&cluster[0], "possible data loss");
+        export_if_recommended(&cluster[0], &advice);
+
+        rejoin_empty(&mut cluster, 0);
+        wait_for_reply(&cluster[0], "GET name", "Dylan");
+    });
+}
+
+/// A write was under way when the power failed. No leader will ever say whether it is committed, so
+/// an export would have to report it as missing.
+#[test]
+#[ignore = "waits for several elections"]
+fn a_node_that_has_diverged_under_load_is_backed_up_and_rejoins_in_ci() {
+    let (mut cluster, witness) = diverge_leader(|leader| {
+        let last_index = replication_number(leader, "raft_last_index");
+        leader.connect().send("SET invoice sent\n");
+        wait_until("the write is in the log", || {
+            replication_number(leader, "raft_durable_index") > last_index
+        });
+    });
+
+    let advice = wait_until_not_ready(&cluster[witness], "Raft log has diverged");
+    assert_has(advice, "run it once with --force-new-cluster");
+    let node = &mut cluster[witness];
+    node.stop();
+    run(&mut node.command_with(&["--force-new-cluster"]), "").success();
+    node.restart();
+
+    let backup = export(node, "--stale").success();
+    assert_has(&backup, "paid");
+    assert_has(&backup, "sent");
+    rejoin_empty(&mut cluster, witness);
+}
+
+/// The new node takes minutes to receive the log, so both removals happen during its bootstrap.
+#[test]
+#[ignore = "starts a node three times"]
+fn the_advice_works_while_a_new_node_is_still_receiving_the_log_in_ci() {
+    const BYTES_PER_SECOND: u64 = 10_000;
+
+    let cluster = start_three(&[]);
+    let leader = &cluster[cluster.leader()];
+    let (mut node, _) = Node::raft().peer(leader.port).behind_slow_proxy(BYTES_PER_SECOND);
+    node.restart();
+    wait_until_ready(&node);
+    node.wipe();
+    put_keys(leader, 2_000, 1_000);
+
+    node.restart();
+    leader.wait_for_log("has lost its data, run PEER FORGET");
+    let command = find_forget_command(&leader.log()).expect("the log names the old id");
+    wait_for_reply(leader, &command, "OK");
+
+    remove_member(leader, &replication_field(&node, "node_id"));
+    let advice = wait_until_not_ready(&node, REJOIN);
+    export_if_recommended(&node, &advice);
+
+    node.options = vec!["--raft".into()];
+    node.restart_empty();
+    wait_until_ready(&node);
+    assert_eq!(query(&node, "GET name"), "Dylan");
+}
+
+/// The leader has heard from the dead nodes a moment ago. If it appended the removal, it could
+/// never commit it, and the cluster would need both remaining members.
+#[test]
+#[ignore = "waits for an election timeout twice"]
+fn a_removal_is_refused_right_after_a_voter_that_it_needs_has_died_in_ci() {
+    let mut cluster = start_three(&[]);
+    let leader = cluster.leader();
+    let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
+    let forget_second = format!("PEER FORGET {}", cluster[second].address());
+
+    cluster[first].kill();
+    assert_has(query(&cluster[leader], &forget_second), "Bring them back");
+    cluster[first].restart();
+    cluster.wait_until_ready();
+    cluster.wait_until_converged();
+
+    cluster[first].kill();
+    cluster[second].kill();
+    assert_has(query(&cluster[leader], &forget_second), "--force-new-cluster");
+    assert_eq!(replication_number(&cluster[leader], "raft_voters"), 3);
+
+    // Either of the two restores the majority.
+    cluster[second].restart();
+    wait_for_reply(&cluster[leader], "GET name", "Dylan");
+}
+
+#[test]
+#[ignore = "loses the majority twice under load"]
+fn both_ways_out_of_a_lost_majority_work_under_load_in_ci() {
+    let mut cluster = start_three(&[FAST_ELECTIONS, IMPATIENT_REQUESTS]);
+
+    while_writing_to(&ports(&cluster), || {
+        cluster[1].kill();
+        cluster[2].kill();
+        wait_until_not_ready(&cluster[0], "Start the missing voters");
+        cluster.start_stopped();
+        cluster.wait_until_ready();
+
+        cluster[1].wipe();
+        cluster[2].wipe();
+        wait_until_not_ready(&cluster[0], "--force-new-cluster");
+        cluster[0].stop();
+        run(&mut cluster[0].command_with(&["--force-new-cluster"]), "").success();
+        cluster.start_stopped();
+        cluster.wait_until_ready();
+        wait_for_reply(&cluster[2], "GET name", "Dylan");
+    });
+}
+
+/// The first attempt of each link finds a new node at the address of a voter, and is logged.
+#[test]
+fn the_log_of_a_survivor_points_to_the_way_out_and_not_to_a_removal() {
+    let mut cluster = start_three(&[FAST_ELECTIONS]);
+    cluster[0].kill();
+    cluster[1].restart_empty();
+    cluster[2].restart_empty();
+    cluster[0].restart();
+
+    let survivor = &cluster[0];
+    survivor.wait_for_log("expected node");
+    survivor.wait_for_log("--force-new-cluster");
+    assert_eq!(find_forget_command(&survivor.log()), None);
+}
