@@ -105,7 +105,7 @@ fn a_leader_whose_previous_entry_contradicts_a_committed_one_is_refused() {
     let result = cluster.receive(1, 2, &append_entries(4, entry_id(3, 2), &[2], 0));
 
     let error = result.unwrap_err().to_string();
-    assert!(error.contains("restart it with an empty --data-dir"), "{error}");
+    assert!(error.contains("log has diverged"), "{error}");
     assert_eq!(cluster.log_terms(2), "1 1 3");
 }
 
