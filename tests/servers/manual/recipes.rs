@@ -143,7 +143,7 @@ fn the_three_machine_recipe_survives_the_loss_of_its_first_node() {
     first_node.kill();
     assert_next_count(&machines, increment, "2");
 
-    fs::remove_dir_all(machines.path(0, "data")).unwrap();
+    fs::remove_dir_all(machines.path(0, "raft-data")).unwrap();
     machines.wait_for_output(2, forget_first, "OK");
     let _first_node = start(0);
     machines.wait_for_output(0, check, ALL_READY);
