@@ -19,8 +19,9 @@ use crate::common::{
     NIL, Node, RaftCluster, Server, WAIT_TIMEOUT, pick, query, seed_or, under_load, wait_until,
 };
 
-/// In these, the leader leaves beside a slow follower that is needed, and beside a hung one.
-const SEEDS: [u64; 2] = [22, 27];
+/// In these, the leader leaves while its clients pipeline reads, beside a slow follower that is
+/// needed, and beside a hung one.
+const SEEDS: [u64; 3] = [1, 22, 27];
 
 /// Only a departure is meant to leave a write in doubt, so no request may time out.
 const OPTIONS: [&str; 2] = ["--election-timeout=2000", "--request-timeout=60"];
