@@ -5,7 +5,7 @@
 //!
 //! 1. The node's id and the state of its links.
 //! 2. The addresses of the peers to which fault injection has cut its links.
-//! 3. In Raft mode, its role, its election timer and its log.
+//! 3. In Raft mode, its role, its election timer, its log, and how many requests have arrived.
 //! 4. In Raft mode, a line for each recorded event that is later than `after`. Each of these begins
 //!    with `{"at_us":` and its time, which a reader passes as `after` in its next request.
 //!

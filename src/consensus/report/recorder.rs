@@ -14,10 +14,13 @@
 //! until a rejection, a lost connection or a new term. Routine events have a buffer of their own,
 //! from which the page shows the path of a single write.
 //!
+//! The recorder also counts the requests that arrive from each peer, and the page draws the traffic
+//! on a link from these counts. Counting at the receiver leaves out what a cut link has swallowed.
+//!
 //! # What is left out
 //!
-//! Routine heartbeats, forwarded requests and state transfers are not recorded. A reply is
-//! recorded when it is created, which may be one fsync before it leaves.
+//! Routine heartbeats are only counted. Forwarded requests and state transfers are not recorded.
+//! A reply is recorded when it is created, which may be one fsync before it leaves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -70,6 +73,18 @@ struct Recording {
     last_append_at: Option<UnixMicros>,
     /// The entries that have been replaced since the last call of [`Recorder::observe`].
     replaced: Option<RangeInclusive<Index>>,
+    arrivals: BTreeMap<NodeId, Arrivals>,
+}
+
+/// How many requests of each kind have arrived from one peer.
+#[derive(Default)]
+struct Arrivals {
+    /// AppendEntries without entries.
+    heartbeats: u64,
+    /// AppendEntries with entries.
+    appends: u64,
+    /// RequestVote, including pre-votes.
+    votes: u64,
 }
 
 /// The parts of a replica whose changes are events.
@@ -83,6 +98,7 @@ struct Observation {
     /// Whether the node is the leader, and has committed an entry of its own term.
     has_committed_in_term: bool,
     last_index: Index,
+    last_term: Term,
     durable_index: Index,
     commit_index: Index,
     next_tick_ms: u64,
@@ -99,6 +115,7 @@ impl Observation {
             expects_early_election: replica.expects_early_election(),
             has_committed_in_term: replica.is_leader() && committed_term == Some(replica.term()),
             last_index: replica.log().last().index,
+            last_term: replica.log().last().term,
             durable_index: replica.durable_index(),
             commit_index: replica.commit_index(),
             next_tick_ms: replica.next_tick_ms(),
@@ -129,6 +146,7 @@ impl Recorder {
             accepted_terms: BTreeMap::new(),
             last_append_at: None,
             replaced: None,
+            arrivals: BTreeMap::new(),
         }))
     }
 
@@ -143,6 +161,7 @@ impl Recorder {
         if matches!(message, RecordedMessage::Append(_)) {
             recording.last_append_at = Some(unix_micros());
         }
+        recording.count_arrival(peer, message);
         recording.push_message("received", peer, message);
     }
 
@@ -162,6 +181,7 @@ impl Recorder {
             recording.replaced = Some(index..=last_index);
         }
         recording.observed.last_index = index;
+        recording.observed.last_term = entry.term;
 
         let fields = vec![
             ("index", index.to_string()),
@@ -225,6 +245,19 @@ impl Recorder {
         later.into_iter().map(|(_, event)| event.clone()).collect()
     }
 
+    /// Lists how many requests have arrived from each peer, as JSON.
+    pub(crate) fn arrivals_json(&self) -> String {
+        let recording = lock(&self.0);
+        json::array(recording.arrivals.iter().map(|(peer, arrivals)| {
+            json::object([
+                ("peer", json::hex_number(*peer)),
+                ("heartbeats", arrivals.heartbeats.to_string()),
+                ("appends", arrivals.appends.to_string()),
+                ("votes", arrivals.votes.to_string()),
+            ])
+        }))
+    }
+
     /// Describes the election timer at `now_ms`, as JSON. A leader has none.
     pub(crate) fn timer_json(&self, replica: &Replica, now_ms: u64) -> String {
         if replica.is_leader() {
@@ -244,7 +277,27 @@ impl Recorder {
 }
 
 impl Recording {
-    fn push(&mut self, kind: &str, fields: EventFields) {
+    fn count_arrival(&mut self, peer: NodeId, message: RecordedMessage) {
+        let arrivals = self.arrivals.entry(peer).or_default();
+        match message {
+            RecordedMessage::Append(request) if request.entries.is_empty() => {
+                arrivals.heartbeats += 1;
+            }
+            RecordedMessage::Append(_) => arrivals.appends += 1,
+            RecordedMessage::Vote(_) => arrivals.votes += 1,
+            RecordedMessage::AppendReply(..) | RecordedMessage::VoteReply(..) => {}
+        }
+    }
+
+    /// Adds an event that is not routine. It says where the log ended, which decides elections.
+    fn push(&mut self, kind: &str, mut fields: EventFields) {
+        let log = json::object([
+            ("last_index", self.observed.last_index.to_string()),
+            ("last_term", self.observed.last_term.to_string()),
+            ("commit_index", self.observed.commit_index.to_string()),
+        ]);
+        fields.push(("log", log));
+
         let event = self.create_event(kind, fields);
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
@@ -466,7 +519,7 @@ mod tests {
         let mut events = recorder.events_after(0);
         events.retain(|event| !event.contains("is_routine"));
         assert_eq!(events.len(), 1, "{events:?}");
-        assert!(events[0].ends_with(r#""kind":"truncated","first":2,"last":4}"#));
+        assert!(events[0].contains(r#""kind":"truncated","first":2,"last":4,"#));
     }
 
     #[test]

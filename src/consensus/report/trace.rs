@@ -57,6 +57,7 @@ fn state_fields(replica: &Replica, recorder: &Recorder) -> Vec<(&'static str, St
         ("term", replica.term().to_string()),
         ("leader", json::or_null(replica.leader().map(json::hex_number))),
         ("timer", recorder.timer_json(replica, replica.now_ms())),
+        ("arrivals", recorder.arrivals_json()),
         ("commit_index", replica.commit_index().to_string()),
         ("last_index", replica.log().last().index.to_string()),
         ("terms", terms_json(replica.log())),
@@ -104,7 +105,7 @@ fn first_index_of_term(log: &RaftLog, term: Term, known_index: Index) -> Index {
     low
 }
 
-/// Describes an entry. Of several writes, only the first is shown.
+/// Describes an entry. Of several keys, only the first is shown, with the last value that it gets.
 fn entry_json(entry: &Entry) -> String {
     let kind = match entry.payload {
         Payload::Noop => "no-op",
@@ -117,9 +118,17 @@ fn entry_json(entry: &Entry) -> String {
         ("kind", json::string(kind)),
     ];
 
-    if let Some(RaftRecord::Key(record)) = changes(entry).next() {
-        fields.push(("key", shortened_json(record.key)));
-        fields.push(("value", json::or_null(record.value.map(shortened_json))));
+    if let Some(RaftRecord::Key(first)) = changes(entry).next() {
+        let mut value = first.value;
+        for change in changes(entry) {
+            if let RaftRecord::Key(record) = change
+                && record.key == first.key
+            {
+                value = record.value;
+            }
+        }
+        fields.push(("key", shortened_json(first.key)));
+        fields.push(("value", json::or_null(value.map(shortened_json))));
     }
     json::object(fields)
 }
