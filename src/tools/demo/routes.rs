@@ -26,12 +26,21 @@ use crate::web::page::page_response;
 
 const TEMPLATE: &str = include_str!("page/page.html");
 
-const STYLE: &str = concat!(include_str!("page/style.css"), include_str!("page/guide.css"));
+const STYLE: &str = concat!(
+    include_str!("page/style.css"),
+    include_str!("page/guide.css"),
+    include_str!("page/cluster.css"),
+    include_str!("page/logs.css"),
+    include_str!("page/replay.css"),
+    include_str!("page/narrow.css"),
+);
 
 const SCRIPT: &str = concat!(
     include_str!("page/cluster.js"),
     include_str!("page/faults.js"),
     include_str!("page/nodes.js"),
+    include_str!("page/links.js"),
+    include_str!("page/traffic.js"),
     include_str!("page/legend.js"),
     include_str!("page/counter.js"),
     include_str!("page/columns.js"),
@@ -39,6 +48,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/election.js"),
     include_str!("page/steps.js"),
     include_str!("page/write_steps.js"),
+    include_str!("page/ballots.js"),
     include_str!("page/moment.js"),
     include_str!("page/message.js"),
     include_str!("page/diagram.js"),

@@ -9,7 +9,7 @@
 //   8081    [t2] | [t3] [t3] ··· [t3]  ··· [t3] [t3]
 
 /** The widths of an entry's column and of a gap, in pixels. The style sheet has the same numbers. */
-const COLUMN_WIDTH = 54;
+const COLUMN_WIDTH = 60;
 const GAP_WIDTH = 16;
 
 /** More entries than this add motion, but no information. */

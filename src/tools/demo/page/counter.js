@@ -128,7 +128,7 @@ function renderAttempts({ port }) {
   });
 }
 
-/** In eventual mode, shows a node's own copy of the counter, and how complete that copy is. */
+/** In eventual mode, shows how complete a node's copy of the counter is. */
 function renderCopy({ port }) {
   const copy = cluster.counter.copies.find(candidate => candidate.port === port);
   if (copy === undefined) {
@@ -136,9 +136,8 @@ function renderCopy({ port }) {
   }
 
   const { acknowledged } = cluster.counter;
-  const [count, note, bar] = byId(`node-${port}`).querySelector(".copy").children;
-  setText(count, copy.count.toLocaleString("en"));
-  setText(note, `its copy has ${copy.included} of ${acknowledged} acknowledged increments`);
+  const [note, bar] = byId(`node-${port}`).querySelector(".copy").children;
+  setText(note, `has ${copy.included} of ${acknowledged} acknowledged`);
   bar.classList.toggle("incomplete", copy.included < acknowledged);
   bar.firstElementChild.style.width = `${acknowledged === 0 ? 100 : 100 * copy.included / acknowledged}%`;
 }

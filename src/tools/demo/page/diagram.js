@@ -1,12 +1,13 @@
 // Draws steps as a sequence diagram.
 //
 // Each participant has a vertical *lifeline*. A message is an arrow between two lifelines, and any other
-// step is a label on one. The steps are evenly spaced, and their real times are in the margin.
+// step is a label on one. The steps are evenly spaced, and the margin has the real time
+// that has passed since the step before.
 
-const STEP_HEIGHT = 23;
+const STEP_HEIGHT = 30;
 
 /** The width of the margin that has the times. */
-const TIME_MARGIN = 54;
+const TIME_MARGIN = 66;
 
 /** `lifelines` are the ports of the participants. A click on a step calls `select` with its index. */
 function drawDiagram({ lifelines, steps }, select) {
@@ -31,7 +32,7 @@ function drawDiagram({ lifelines, steps }, select) {
     row.onclick = () => select(index);
 
     appendElement(row, "rect", { class: "band", y: -STEP_HEIGHT / 2, width, height: STEP_HEIGHT, rx: 6 });
-    const time = formatStepTime(step.at_us - steps[0].at_us);
+    const time = index === 0 ? "" : formatInterval(step.at_us - steps[index - 1].at_us);
     appendElement(row, "text", { class: "time", x: TIME_MARGIN - 4 }, time);
 
     if ("toPort" in step) {
@@ -42,6 +43,10 @@ function drawDiagram({ lifelines, steps }, select) {
   }
 }
 
+function formatInterval(micros) {
+  return micros < 1000 ? `+${micros}\u00a0µs` : `+${formatDuration(micros)}`;
+}
+
 /** An election takes milliseconds even if it begins after seconds, so keep them for a while. */
 function formatStepTime(micros) {
   const seconds = micros / 1_000_000;
@@ -49,7 +54,7 @@ function formatStepTime(micros) {
 }
 
 function drawArrow(row, { label, isLost }, fromX, toX, diagramWidth) {
-  const y = 6;
+  const y = 8;
   const direction = Math.sign(toX - fromX);
 
   // A message that has not arrived stops short of the lifeline, and ends in a cross.
@@ -59,13 +64,13 @@ function drawArrow(row, { label, isLost }, fromX, toX, diagramWidth) {
   appendElement(row, "path", { class: isLost ? "lost" : "", d: `M${fromX} ${y}H${endX}` });
   appendElement(row, "path", { d: `M${endX} ${y}${tip}` });
 
-  const text = appendElement(row, "text", { class: "label", y: -3 }, label);
+  const text = appendElement(row, "text", { class: "label", y: -2 }, label);
   const width = text.getComputedTextLength();
   text.setAttribute("x", keepInside(fromX + direction * (9 + width / 2), width, diagramWidth));
 }
 
 function drawLabel(row, label, x, diagramWidth) {
-  const box = appendElement(row, "rect", { class: "box", y: -9.5, height: 19, rx: 9.5 });
+  const box = appendElement(row, "rect", { class: "box", y: -11, height: 22, rx: 11 });
   const text = appendElement(row, "text", { class: "label" }, label);
 
   const width = text.getComputedTextLength() + 16;

@@ -2,22 +2,22 @@
 //
 // Each of its items in page.html has the selector of its mark as `data-mark`.
 
-/** Under load, entries are dashed several times a second. Their item stays for this long, not to flicker. */
-const DASHED_HOLD_MS = 1500;
+/** Marks of the class `fleeting` come and go all the time. Their items stay this long, not to flicker. */
+const FLEETING_HOLD_MS = 2000;
 
-let dashedSeenAt = -Infinity;
+/** When the mark of each item was last on the screen. */
+const markSeenAt = new Map();
 
 function renderLegend() {
   for (const item of byId("legend").children) {
     const marks = [...byId("cluster-body").querySelectorAll(item.dataset.mark)];
-    item.hidden = !marks.some(mark => mark.getClientRects().length > 0);
-  }
+    const isOnScreen = marks.some(mark => mark.getClientRects().length > 0);
+    if (isOnScreen) {
+      markSeenAt.set(item, performance.now());
+    }
 
-  const dashedItem = byId("legend-dashed");
-  const isUnderLoad = replay === null && !cluster.counter.is_paused;
-  if (!dashedItem.hidden) {
-    dashedSeenAt = performance.now();
-  } else if (isUnderLoad && performance.now() - dashedSeenAt < DASHED_HOLD_MS) {
-    dashedItem.hidden = false;
+    const isUnderLoad = replay === null && !cluster.counter.is_paused;
+    const isRecent = performance.now() - markSeenAt.get(item) < FLEETING_HOLD_MS;
+    item.hidden = !isOnScreen && !(item.classList.contains("fleeting") && isUnderLoad && isRecent);
   }
 }

@@ -1,10 +1,14 @@
 // The logs of the nodes, one above the other, with each index in the same column. See also columns.js.
 //
-// An entry shows its kind and its term, and its index is above it. What it stores is only in its tooltip:
-// the counter's value is always close to the index, and the two would be easy to confuse.
+// An entry shows the value that it gives the counter, as "=42", and its term. Its index is above, as "#45".
+// After a fork, the new leader's no-op shifts its values against the old leader's. Where an entry of several
+// increments has made up for that, the terms still tell the two entries apart.
 
 /** A longer index does not fit above its column, and keeps only its last digits. */
 const INDEX_DIGITS_MAX = 5;
+
+/** An entry with a longer label gets smaller letters. */
+const LARGE_LABEL_LENGTH_MAX = 4;
 
 const ENTRY_LABELS = { "write": "write", "no-op": "no-op", "membership": "setup" };
 
@@ -26,17 +30,31 @@ function renderPresentLogs() {
   renderLogs(nodes, columns, pin?.isFork ? pin : null);
 }
 
-/** The past has only the entry of the write that is replayed, if any. */
+/** The past has one entry for each node: that of the write that is replayed, or else its last. */
 function renderPastLogs({ nodes }, entry) {
-  renderLogs(nodes, layOutColumns(entry === undefined ? [] : [entry.index]), null);
+  if (replay.subject.write) {
+    rememberEntries(cluster.nodes, candidate => candidate.index === entry?.index);
+    renderLogs(nodes, layOutColumns(entry === undefined ? [] : [entry.index]), null);
+    return;
+  }
+
+  // The last entries have different indexes, so each shows its own.
+  for (const node of nodes) {
+    const index = node.raft.last_index;
+    renderLog(node, [{ index, x: 0, label: formatIndex(shortenIndex(index)) }], null);
+  }
+}
+
+function rememberEntries(nodes, isWanted = () => true) {
+  for (const entry of nodes.flatMap(node => node.raft?.entries ?? []).filter(isWanted)) {
+    const key = `${entry.index}/${entry.term}`;
+    knownEntries.set(key, { ...knownEntries.get(key), ...entry });
+  }
 }
 
 /** `fork` is the pin of a log that has forked, or null. */
 function renderLogs(nodes, columns, fork) {
-  for (const entry of nodes.flatMap(node => node.raft.entries)) {
-    const key = `${entry.index}/${entry.term}`;
-    knownEntries.set(key, { ...knownEntries.get(key), ...entry });
-  }
+  rememberEntries(nodes);
 
   syncChildren(byId("axis"), columns.filter(column => !column.isGap), {
     keyOf: ({ index }) => index,
@@ -83,7 +101,9 @@ function lastIndexOfTerm(log, term) {
 
 function forgetEntriesOutside(columns) {
   for (const [key, entry] of knownEntries) {
-    if (!columns.some(column => column.index === entry.index)) {
+    // Any entry of a fork may get a column later, when its node has dropped it already.
+    const isPinned = entry.index >= pin?.sharedIndex && entry.index <= pin.log.last_index;
+    if (!isPinned && !columns.some(column => column.index === entry.index)) {
       knownEntries.delete(key);
     }
   }
@@ -109,7 +129,7 @@ function renderLog({ port, raft }, columns, fork) {
     update: (cell, column) => {
       moveToColumn(cell, column);
       if (!column.isGap) {
-        updateCell(cell, column.index, raft, fork?.port === port ? fork.log : raft);
+        updateCell(cell, column, raft, fork?.port === port ? fork.log : raft);
         cell.classList.toggle("last-shared", column.index === fork?.sharedIndex);
       }
     },
@@ -128,12 +148,15 @@ function createCell(parent, { isGap }) {
   const cell = appendElement(parent, "li");
   appendElement(cell, "b");
   appendElement(cell, "small");
-  appendElement(appendElement(cell, "del", {}, "dropped"), "small");
+  const dropped = appendElement(cell, "del");
+  appendElement(dropped, "b");
+  appendElement(dropped, "small");
+  appendElement(dropped, "small", {}, "dropped");
   return cell;
 }
 
 /** Where `earlierLog` has a different entry, the node has dropped that one, and it is shown below. */
-function updateCell(cell, index, log, earlierLog) {
+function updateCell(cell, { index, label: ownLabel }, log, earlierLog) {
   const [label, termLabel, dropped] = cell.children;
   const term = termAt(log, index);
   const isCommitted = index <= log.commit_index;
@@ -141,15 +164,29 @@ function updateCell(cell, index, log, earlierLog) {
 
   const state = isCommitted ? "committed" : "not committed";
   cell.className = `entry ${termClass(term)} ${isCommitted ? "committed" : ""}`;
-  cell.dataset.kind = entry?.kind ?? "";
+  cell.dataset.kind = ownLabel === undefined ? entry?.kind ?? "" : "";
   cell.title = `Entry ${index}, term ${term}, ${state}${describeContents(entry)}`;
-  setText(label, ENTRY_LABELS[entry?.kind] ?? "entry");
+  setEntryLabel(label, ownLabel ?? describeEntry(entry));
   setText(termLabel, `term ${term}`);
 
   const earlierTerm = termAt(earlierLog, index) ?? term;
   dropped.hidden = earlierTerm === term;
   dropped.className = termClass(earlierTerm);
-  setText(dropped.lastChild, `term ${earlierTerm}`);
+  setText(dropped.children[1], `term ${earlierTerm}`);
+  dropped.title = `Dropped: entry ${index} of term ${earlierTerm}`;
+  setEntryLabel(dropped.firstChild, describeEntry(knownEntries.get(`${index}/${earlierTerm}`)));
+}
+
+function describeEntry(entry) {
+  if (entry?.key === cluster.counter.key && entry.value !== null) {
+    return `=${formatValue(entry.value, INDEX_DIGITS_MAX)}`;
+  }
+  return ENTRY_LABELS[entry?.kind] ?? "entry";
+}
+
+function setEntryLabel(element, text) {
+  setText(element, text);
+  element.classList.toggle("long", text.length > LARGE_LABEL_LENGTH_MAX);
 }
 
 /** Returns the end of an entry's tooltip. */

@@ -4,12 +4,14 @@
 // on the page: it sends a request, and the effect appears with a later poll.
 //
 //   cluster.js, faults.js        the model: the nodes' reports, the events, and what is broken
-//   nodes.js, legend.js          each node's card and links, and what the marks mean
+//   nodes.js, legend.js          each node's card, and what the marks mean
+//   links.js, traffic.js         the links between the cards, and the messages on them
 //   columns.js, logs.js          choose the entries to show, and draw them
 //   counter.js                   the counter, and what became of the clients' requests
 //   election.js                  finds the last election in the events, and why it happened
 //   steps.js, write_steps.js     turn the events of an election, or of one write, into steps
 //   replay.js, moment.js         play those steps, and work out the cluster's state at each
+//   ballots.js                   each node's last entry, timer and vote at a step
 //   message.js, diagram.js       draw a step between the cards, and all steps as a sequence diagram
 //   situation.js, eventual.js    explain the state of the cluster, in each mode
 //   introduction.js, labs.js     what a new viewer is led through
@@ -22,6 +24,9 @@ const POLL_INTERVAL_MS = 100;
 
 /** The time between polls while the supervisor does not respond. */
 const RETRY_INTERVAL_MS = 1000;
+
+/** The widest screen that narrow.css treats as a phone. */
+const PHONE_WIDTH_MAX = 799;
 
 const DISCONNECTED_MESSAGE = "The demo is not responding. If you have stopped it, start it again: this "
   + "page reconnects by itself.";
@@ -41,7 +46,10 @@ function render() {
   dataset.time = replay === null ? "present" : "past";
   dataset.subject = replay?.subject.write ? "write" : "";
 
-  renderNodes(replay?.moment ?? presentMoment(), currentStep());
+  dataset.arrangement = chooseArrangement();
+
+  const moment = replay?.moment ?? presentMoment();
+  renderNodes(moment, currentStep());
   renderCounter();
   if (replay !== null) {
     renderPastLogs(replay.moment, replay.recording.entry);
@@ -50,14 +58,28 @@ function render() {
   }
 
   renderGuide();
+
+  // These are measured from the cards, so everything that can move a card comes first.
+  renderLinks(moment);
+  renderTraffic();
   renderReplay();
   renderLegend();
+}
+
+/** Logs are compared one above the other. And on a phone, a triangle has no room for cards with buttons. */
+function chooseArrangement() {
+  if (isRaftMode()) {
+    return document.body.dataset.hidden.split(" ").includes("logs") ? "triangle" : "rows";
+  }
+  return window.innerWidth <= PHONE_WIDTH_MAX ? "rows" : "triangle";
 }
 
 /** On a small screen, a button may be far from its effect. This shows the explanation and the nodes. */
 function scrollToResult() {
   const isTopHidden = document.querySelector("main").getBoundingClientRect().top < 0;
-  const isBottomHidden = byId("cluster-body").getBoundingClientRect().bottom > window.innerHeight;
+  const isBottomHidden = ["cluster-body", "losses"].some(id => {
+    return byId(id).getBoundingClientRect().bottom > window.innerHeight;
+  });
   if (isTopHidden || isBottomHidden) {
     document.querySelector("main").scrollIntoView();
   }

@@ -1,13 +1,19 @@
 // Draws the message of a replay's step between the nodes' cards.
 //
-// The message travels along its link, and comes to rest in front of its receiver. An arrow marks its way,
+// The message travels along its link, and comes to rest on the way to its receiver. An arrow marks its way,
 // so the picture is complete without the motion too.
 
 const TRAVEL_MS = 900;
 
-/** The arrowhead ends this far from a card, and a message rests this far from its last corner. */
-const CARD_CLEARANCE = 3;
-const REST_DISTANCE = 20;
+/** Where a message comes to rest on its curve, from 0 to 1. One that has not arrived gets only halfway. */
+const REST_POSITION = 0.6;
+const LOST_POSITION = 0.5;
+
+/** On the outer link, a message must pass the middle card, or it would seem to be for that node. */
+const OUTER_REST_POSITION = 0.75;
+
+/** A curve is drawn as this many straight lines, so that it can end anywhere. */
+const CURVE_SEGMENTS = 32;
 
 /** Draws the message of `step`, or removes the last one if `step` is null or has none. */
 function drawMessage(step) {
@@ -17,18 +23,11 @@ function drawMessage(step) {
     return;
   }
 
-  const { start, end, x } = findRoute(step);
-  const direction = Math.sign(end.y - start.y);
-
-  // A message that has not arrived gets only halfway. One to the client rests where it can be read.
-  const stopsHalfway = step.isLost || step.toPort === CLIENT;
-  const restY = stopsHalfway ? (start.y + end.y) / 2 : end.y - direction * REST_DISTANCE;
-  const departure = `M${start.x} ${start.y}H${x}`;
-  const journey = `${departure}V${restY}`;
-
-  const arrowhead = step.toPort === CLIENT ? "m-5 8l5 -8l5 8" : "m-8 -5l8 5l-8 5";
-  const arrow = step.isLost ? journey : `${departure}V${end.y}H${end.x}${arrowhead}`;
-  byId("message-arrow").setAttribute("d", arrow);
+  const curve = findRoute(step);
+  const restPosition = Math.abs(step.port - step.toPort) > 1 ? OUTER_REST_POSITION : REST_POSITION;
+  const journey = traceCurve(curve, step.isLost ? LOST_POSITION : restPosition);
+  const arrowhead = step.toPort === CLIENT ? "m-6 9l6 -9l6 9" : "m-9 -6l9 6l-9 6";
+  byId("message-arrow").setAttribute("d", step.isLost ? journey : formatCurve(curve) + arrowhead);
   byId("message").className = step.isLost ? "fault lost" : step.style;
 
   // The picture has no room for the indexes in a label.
@@ -38,38 +37,32 @@ function drawMessage(step) {
 }
 
 function animateMessage() {
-  if (!matchMedia("(prefers-reduced-motion: reduce)").matches) {
+  if (!prefersReducedMotion()) {
     const timing = { duration: TRAVEL_MS, easing: "ease-in-out" };
     byId("message-label").animate({ offsetDistance: ["0%", "100%"] }, timing);
   }
 }
 
-/** Returns a message's `start` and `end`, and the `x` of the vertical line that it follows between them. */
+/** Returns the curve that a message follows. See links.js. */
 function findRoute({ port, toPort }) {
   if (port !== CLIENT && toPort !== CLIENT) {
-    const link = measure(byId(`link-${Math.min(port, toPort)}-${Math.max(port, toPort)}`));
-    const upper = { x: link.right - CARD_CLEARANCE, y: link.top + 1 };
-    const lower = { x: link.right - CARD_CLEARANCE, y: link.bottom - 1 };
-    const x = link.left + 1;
-    return port < toPort ? { start: upper, end: lower, x } : { start: lower, end: upper, x };
+    return findCurve(port, toPort);
   }
 
   const client = measure(byId("client"));
-  const card = measure(byId(`node-${port === CLIENT ? toPort : port}`).querySelector(".card"));
-  const x = (client.left + client.right) / 2;
-  const atClient = { x, y: client.bottom + CARD_CLEARANCE };
-  const atCard = { x: card.left - CARD_CLEARANCE, y: (card.top + card.bottom) / 2 };
-  return port === CLIENT ? { start: atClient, end: atCard, x } : { start: atCard, end: atClient, x };
+  const card = measureCard(port === CLIENT ? toPort : port);
+  const corner = { x: client.x, y: card.y };
+  const atClient = { x: client.x, y: client.y + client.height / 2 };
+  const curve = [atClient, corner, corner, { x: card.left, y: card.y }];
+  return port === CLIENT ? curve : curve.reverse();
 }
 
-/** Returns the edges of an element, relative to the layer in which the message is drawn. */
-function measure(element) {
-  const origin = byId("message").getBoundingClientRect();
-  const { left, right, top, bottom } = element.getBoundingClientRect();
-  return {
-    left: left - origin.left,
-    right: right - origin.left,
-    top: top - origin.top,
-    bottom: bottom - origin.top,
-  };
+/** Returns the first part of a curve, up to the position `end`, as an SVG path. */
+function traceCurve(curve, end) {
+  const points = [];
+  for (let segment = 0; segment <= CURVE_SEGMENTS; segment++) {
+    const { x, y } = pointOnCurve(curve, end * segment / CURVE_SEGMENTS);
+    points.push(`${x.toFixed(1)} ${y.toFixed(1)}`);
+  }
+  return `M${points.join("L")}`;
 }

@@ -4,7 +4,7 @@
 // draw the past just as they draw the present.
 //
 // The roles, terms and faults come from the recorded events. Those do not describe whole logs, so a moment
-// of a write has only that write's entry, and a moment of an election has no logs at all.
+// of a write has only that write's entry, and a moment of an election has each node's last entry.
 
 /** What each event leaves of a node's process. */
 const PROCESS_AFTER = {
@@ -14,6 +14,8 @@ const PROCESS_AFTER = {
   restart: "running",
   resume: "running",
 };
+
+const EMPTY_LOG = { last_index: 0, commit_index: 0, terms: [], entries: [] };
 
 function presentMoment() {
   return { nodes: cluster.nodes, faults: currentFaults() };
@@ -28,9 +30,12 @@ function momentAfter(steps, entry) {
   for (const { port } of cluster.nodes) {
     const change = faultsSoFar.findLast(event => event.port === port && event.kind in PROCESS_AFTER);
     const process = PROCESS_AFTER[change?.kind] ?? "running";
-    const progress = findProgress(port, steps);
-    const raft = { ...roleAt(port, atUs), ...logWith(entry, progress) };
-    nodes.push({ port, process, report_age_ms: 0, raft, progress });
+    const role = roleAt(port, atUs);
+    const isOfWrite = steps[0].port === CLIENT;
+    const { log, ...state } = isOfWrite
+      ? findWriteState(port, entry, steps)
+      : findElectionState(port, role, steps);
+    nodes.push({ port, process, report_age_ms: 0, raft: { ...role, ...log }, ...state });
   }
   return { nodes, faults: faultsSoFar.at(-1) ?? NO_FAULTS };
 }
@@ -51,6 +56,14 @@ function roleAt(port, atUs) {
   return { role: hasJustRestarted ? "follower" : role, term };
 }
 
+/** Returns a node's `{ log, progress, tally }` after the last of a write's `steps`. */
+function findWriteState(port, entry, steps) {
+  const progress = findProgress(port, steps);
+  const isCounting = progress !== undefined && port === entry.port;
+  const tally = isCounting ? countCopies(port, steps) : undefined;
+  return { log: logWith(entry, progress), progress, tally };
+}
+
 /** Returns how far the write's entry has got on a node, or `undefined` if it has not arrived. */
 function findProgress(port, steps) {
   const reached = steps.filter(step => step.effect?.port === port).map(step => step.effect.progress);
@@ -59,7 +72,7 @@ function findProgress(port, steps) {
 
 function logWith(entry, progress) {
   if (progress === undefined) {
-    return { last_index: 0, commit_index: 0, terms: [], entries: [] };
+    return EMPTY_LOG;
   }
 
   const { index, term } = entry;

@@ -1,4 +1,4 @@
-// A row for each node, with its card and its buttons, and the links between the rows.
+// A row for each node, with its card. The card has buttons in the present, and votes in a replay.
 //
 // A button changes its label instead of being replaced, and is never `disabled`. Either would take the
 // keyboard focus away from the user who has just pressed it.
@@ -6,17 +6,15 @@
 /** A leader sends a heartbeat every 100 ms. A follower's timer changes colour after this long without. */
 const HEARTBEAT_LATE_US = 300_000;
 
+/** The most characters of the counter that a card has room for. */
+const COUNT_LENGTH_MAX = 6;
+
 /** Draws a moment (see moment.js). In the past, `step` is the one that is being replayed. */
-function renderNodes({ nodes, faults }, step) {
+function renderNodes({ nodes }, step) {
   syncChildren(byId("nodes"), nodes, {
     keyOf: node => node.port,
     create: createNodeRow,
     update: (row, node) => updateNodeRow(row, node, step),
-  });
-  syncChildren(byId("links"), listLinks(nodes), {
-    keyOf: ({ upper, lower }) => `${upper.port}-${lower.port}`,
-    create: createLink,
-    update: (link, ends) => updateLink(link, ends, faults),
   });
 }
 
@@ -30,6 +28,14 @@ function createNodeRow(parent, { port, address }) {
   appendElement(heading, "span", { class: "term" });
   appendElement(heading, "span", { class: "role" });
 
+  const count = appendElement(card, "p", { class: "count present" });
+  appendElement(count, "b");
+  appendElement(count, "span", { class: "note" }, "its counter");
+
+  const copy = appendElement(card, "div", { class: "copy eventual" });
+  appendElement(copy, "span", { class: "note" });
+  appendElement(appendElement(copy, "div", { class: "bar" }), "div");
+
   const timer = appendElement(card, "div", { class: "timer note raft present" });
   appendElement(timer, "span");
   appendElement(appendElement(timer, "div", { class: "track" }), "div");
@@ -40,18 +46,15 @@ function createNodeRow(parent, { port, address }) {
   appendElement(requests, "div", { class: "attempts" });
 
   appendElement(card, "p", { class: "activity past" });
+  createPastState(card);
 
-  const buttons = appendElement(card, "div", { class: "buttons" });
+  const buttons = appendElement(card, "div", { class: "buttons present" });
   for (const name of ["kill", "pause", "cut"]) {
     appendElement(buttons, "button", { type: "button", class: name });
   }
 
   const data = appendElement(row, "div", { class: "data" });
   appendElement(data, "ol", { class: "log raft", role: "img" });
-  const copy = appendElement(data, "div", { class: "copy eventual" });
-  appendElement(copy, "b");
-  appendElement(copy, "span", { class: "note" });
-  appendElement(appendElement(copy, "div", { class: "bar" }), "div");
   appendElement(data, "p", { class: "caption note" });
   return row;
 }
@@ -70,10 +73,12 @@ function updateNodeRow(row, node, step) {
   const isActing = step?.port === node.port && step.toPort === undefined;
   row.classList.toggle("acting", isActing);
   setText(row.querySelector(".activity"), isActing ? step.label : "");
+  updatePastState(row.querySelector(".past-state"), node);
 
   // The link and the buttons act on the node as it is now.
   const liveNode = nodeAt(node.port);
   row.querySelector("a").title = `The keys and metrics of process ${liveNode.pid}`;
+  updateCount(row.querySelector(".count b"), liveNode);
   updateTimer(row.querySelector(".timer"), liveNode);
   updateFaultButtons(row, liveNode);
 }
@@ -143,49 +148,69 @@ function describeLastSeen(node) {
   return "as last seen";
 }
 
-/** Returns every pair of nodes, with the numbers of their rows. */
-function listLinks(nodes) {
-  const links = [];
-  for (let upperRow = 0; upperRow < nodes.length; upperRow++) {
-    for (let lowerRow = upperRow + 1; lowerRow < nodes.length; lowerRow++) {
-      links.push({ upper: nodes[upperRow], lower: nodes[lowerRow], upperRow, lowerRow });
+/**
+ * Returns a Raft node's copy of the counter: what its last committed write has stored. A node describes
+ * only its latest entries, so if none of them tells, this is `undefined`.
+ */
+function findCommittedCount({ raft }) {
+  const committed = raft?.entries.filter(entry => entry.index <= raft.commit_index) ?? [];
+  const write = committed.findLast(entry => entry.key === cluster.counter.key);
+  if (write !== undefined) {
+    return write.value ?? "0";
+  }
+
+  const isUnwritten = committed[0]?.index === 1 || cluster.counter.value === 0;
+  return isUnwritten ? "0" : undefined;
+}
+
+function updateCount(element, node) {
+  const copy = cluster.counter.copies.find(candidate => candidate.port === node.port);
+  const count = isRaftMode() ? findCommittedCount(node) : copy?.count;
+  setText(element, formatValue(count ?? "–", COUNT_LENGTH_MAX));
+}
+
+/** Anyone can store any text in the counter, and the tooltip of its entry has the rest. */
+function formatValue(value, lengthMax) {
+  const text = String(value);
+  return text.length > lengthMax ? `${text.slice(0, lengthMax - 1)}…` : text;
+}
+
+/** Shows what a node knew at a step of a replay. See ballots.js. */
+function updatePastState(element, { timer, vote, tally }) {
+  const [timerLine, voteLine, tallyLine] = element.children;
+
+  timerLine.hidden = timer === undefined;
+  timerLine.querySelector(".track").hidden = timer?.share === undefined;
+  timerLine.querySelector(".track div").style.width = `${100 * (timer?.share ?? 0)}%`;
+  setText(timerLine.querySelector("b"), timer?.text ?? "");
+
+  voteLine.hidden = vote === undefined;
+  setText(voteLine.querySelector("b"), vote ?? "");
+
+  tallyLine.hidden = tally === undefined;
+  if (tally !== undefined) {
+    setText(tallyLine.firstElementChild, tally.name);
+    setText(tallyLine.querySelector("b"), `${tally.ports.length} of ${cluster.nodes.length}`);
+    for (const [position, seat] of [...tallyLine.querySelectorAll("i")].entries()) {
+      seat.classList.toggle("taken", position < tally.ports.length);
     }
   }
-  return links;
 }
 
-/** A link is a bracket from one card to another, with a button on it. */
-function createLink(parent, { upper, lower, upperRow, lowerRow }) {
-  const link = appendElement(parent, "li", { id: `link-${upper.port}-${lower.port}`, class: "link" });
-  link.classList.toggle("outer", lowerRow - upperRow > 1);
-  link.style.setProperty("--upper-row", upperRow);
-  link.style.setProperty("--lower-row", lowerRow);
+function createPastState(card) {
+  const state = appendElement(card, "div", { class: "past-state note past" });
 
-  createLinkButton(link).classList.add("present");
-  return link;
-}
+  const timer = appendElement(state, "div", { class: "past-timer" });
+  appendElement(timer, "span", {}, "timer");
+  appendElement(appendElement(timer, "div", { class: "track" }), "div");
+  appendElement(timer, "b");
 
-function updateLink(link, { upper, lower }, faults) {
-  link.classList.toggle("down", !isConnected(upper, lower) || !isConnected(lower, upper));
-  link.classList.toggle("cut", isCut(upper.port, lower.port, faults));
+  const vote = appendElement(state, "div", { class: "ballot" });
+  appendElement(vote, "span", {}, "its vote");
+  appendElement(vote, "b");
 
-  updateLinkButton(link.firstElementChild, {
-    names: [upper.port, lower.port],
-    isCut: isCut(upper.port, lower.port),
-    change: action => actOnLink(upper.port, lower.port, action),
-  });
-}
-
-/** Whether `from` last reported a working connection to `to`. */
-function isConnected(from, to) {
-  if (isDown(from) || from.process === "starting") {
-    return false;
-  }
-
-  // The state of a connection is not recorded, so a node of the past has no report.
-  if (from.report === undefined) {
-    return true;
-  }
-  const peer = from.report.peers.find(candidate => candidate.id === to.report?.node_id);
-  return peer?.state === "live" || peer?.state === "syncing";
+  const tally = appendElement(state, "div", { class: "tally" });
+  appendElement(tally, "span");
+  cluster.nodes.forEach(() => appendElement(tally, "i"));
+  appendElement(tally, "b");
 }

@@ -5,11 +5,17 @@
 // diagram takes the place of the logs (diagram.js).
 //
 // The *subject* of a replay is `{ write }` or `{ election }`. A *recording* is what the events say about
-// it: `{ title, lifelines, steps, entry }`. It grows while events arrive.
+// it: `{ title, lifelines, steps, entry, isGrowing }`. It grows while events arrive.
 
 /** A step is shown for long enough to read its sentence. */
-const STEP_BASE_MS = 1200;
-const STEP_MS_PER_CHARACTER = 30;
+const STEP_BASE_MS = 600;
+const STEP_MS_PER_CHARACTER = 25;
+
+/** A step that repeats an earlier one for another node needs only the time to watch it. */
+const REPEATED_STEP_MS = 1100;
+
+/** The followers' first replies to a new leader have been polled this long after its victory. */
+const ELECTION_AFTERMATH_US = 1_000_000;
 
 /** The replay as `{ subject, recording, stepIndex, moment, isPlaying, … }`, or null in the present. */
 let replay = null;
@@ -35,7 +41,9 @@ function createRecording({ write: request, election }) {
   }
 
   const { port, term } = election.victory;
-  return { title: `How ${port} won term ${term}`, lifelines: ports, steps: electionSteps(election) };
+  const isGrowing = cluster.now_us < election.victory.at_us + ELECTION_AFTERMATH_US;
+  const steps = electionSteps(election);
+  return { title: `How ${port} won term ${term}`, lifelines: ports, steps, isGrowing };
 }
 
 function renderReplayOffer(subject) {
@@ -74,17 +82,23 @@ function updateReplay() {
 
   const { subject, stepIndex } = replay;
   const hasNewEvents = cluster.events.length > 0;
-  if (hasNewEvents && events.includes(subject.write ?? subject.election.start)) {
+  const mayHaveChanged = hasNewEvents || replay.recording.isGrowing;
+  if (mayHaveChanged && events.includes(subject.write ?? subject.election.start)) {
     replay.recording = createRecording(subject);
     selectStep(stepIndex);
   }
 
   const { steps } = replay.recording;
-  const durationMs = STEP_BASE_MS + STEP_MS_PER_CHARACTER * steps[replay.stepIndex].sentence.length;
-  const isDue = performance.now() - replay.stepShownAt > durationMs;
+  const isDue = performance.now() - replay.stepShownAt > stepDurationMs(steps, replay.stepIndex);
   if (replay.isPlaying && isDue && stepIndex < steps.length - 1) {
     goToStep(stepIndex + 1);
   }
+}
+
+function stepDurationMs(steps, index) {
+  const { label, sentence, event } = steps[index];
+  const isRepeat = steps.slice(0, index).some(step => step.label === label && step.event?.rpc === event?.rpc);
+  return isRepeat ? REPEATED_STEP_MS : STEP_BASE_MS + STEP_MS_PER_CHARACTER * sentence.length;
 }
 
 function selectStep(index) {
@@ -128,12 +142,19 @@ function renderReplay() {
   }
 
   setText(byId("replay-title"), recording.title);
-  setText(byId("step-number"), `Replay, step ${stepIndex + 1} of ${steps.length}`);
+  const total = recording.isGrowing ? "" : ` of ${steps.length}`;
+  setText(byId("step-number"), `Replay, step ${stepIndex + 1}${total}`);
   setText(byId("sentence"), step.remark ? `${step.sentence} ${step.remark}` : step.sentence);
   setText(byId("past-time"), formatStepTime(step.at_us - steps[0].at_us));
 
+  const isAtEnd = stepIndex === steps.length - 1;
   const playLabel = isPlaying ? "Stop" : "Play";
-  setText(byId("play"), stepIndex === steps.length - 1 ? "Again" : playLabel);
+  setText(byId("play"), isAtEnd ? "Again" : playLabel);
+
+  // The way out becomes the main button only when there is nothing more to see.
+  const isFinished = isAtEnd && !recording.isGrowing;
+  byId("step-forward").classList.toggle("primary", !isFinished);
+  byId("close-replay").classList.toggle("primary", isFinished);
 
   // A screen reader should read the steps that the user asks for, but not talk over the rest of the page.
   byId("sentence").setAttribute("aria-live", isPlaying ? "off" : "polite");

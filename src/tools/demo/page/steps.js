@@ -4,8 +4,8 @@
 // consensus module). This file selects and words the events, and adds none. A message is usually
 // recorded twice, by its sender and by its receiver, and the two events become one step.
 //
-// A step is `{ at_us, port, label, sentence, style }`. A message also has `toPort`, and `isLost` with
-// a `remark` if it did not get through.
+// A step is `{ at_us, event, port, label, sentence, style }`. A message also has `toPort`, and `isLost`
+// with a `remark` if it did not get through.
 
 const STEPS_MAX = 80;
 
@@ -66,12 +66,13 @@ function createSteps(story) {
     if (event.kind === "sent") {
       const arrival = findArrival(event);
       pairedArrivals.add(arrival);
-      steps.push({ at_us, ...describeMessage(event, port, peerPort), ...describeDelivery(event, arrival) });
+      const message = describeMessage(event, port, peerPort);
+      steps.push({ at_us, event, ...message, ...describeDelivery(event, arrival) });
     } else if (event.kind !== "received") {
-      steps.push({ at_us, port, ...describeEvent(event) });
+      steps.push({ at_us, event, port, ...describeEvent(event) });
     } else if (!pairedArrivals.has(event)) {
       // The message was sent before the story begins, or its sender died before it was polled again.
-      steps.push({ at_us, ...describeMessage(event, peerPort, port) });
+      steps.push({ at_us, event, ...describeMessage(event, peerPort, port) });
     }
   }
   return steps;

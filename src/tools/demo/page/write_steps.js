@@ -26,7 +26,10 @@ function findWrite(request) {
   return { request, response };
 }
 
-/** Returns the `steps` of a write, and its `entry` as `{ index, term }` if a leader has appended one. */
+/**
+ * Returns the `steps` of a write, whether more of them may arrive, and its `entry` as `{ index, term, port }`
+ * if a leader has appended one.
+ */
 function followWrite({ request, response }) {
   const sentence = `A client asks ${request.port} to add 1 to the counter, and waits for the answer.`;
   const steps = [
@@ -46,7 +49,15 @@ function followWrite({ request, response }) {
   if (response !== undefined) {
     steps.push({ at_us: response.at_us, ...describeResponse(response) });
   }
-  return { steps: steps.sort((a, b) => a.at_us - b.at_us), entry };
+  steps.sort((a, b) => a.at_us - b.at_us);
+
+  const isOver = cluster.now_us > request.at_us + WRITE_STORY_US || hasReachedEveryNode(steps);
+  return { steps, entry, isGrowing: response === undefined || !isOver };
+}
+
+function hasReachedEveryNode(steps) {
+  const count = progress => steps.filter(step => step.effect?.progress === progress).length;
+  return count(PROGRESS.saved) === cluster.nodes.length && count(PROGRESS.committed) === cluster.nodes.length;
 }
 
 /** Returns the steps that concern the entry which the leader created at the event `appended`. */
@@ -93,12 +104,27 @@ function storageSteps(own, appended) {
 
   const committed = own.find(event => event.kind === "commit_index");
   if (committed !== undefined) {
-    const sentence = committed.port === appended.port
-      ? `A majority, two of the three nodes, has ${entry} on disk. So the leader commits it: it is final.`
-      : `The leader's next message tells ${committed.port} that ${entry} is committed.`;
-    steps.push(progressStep(committed, appended, PROGRESS.committed, "commits", sentence));
+    steps.push(commitStep(committed, appended));
   }
   return steps;
+}
+
+/** A leader decides that an entry is committed. A follower can only learn it from its leader's message. */
+function commitStep(committed, appended) {
+  const { port, at_us: atUs } = committed;
+  const entry = `entry ${formatIndex(appended.index)}`;
+
+  if (roleAt(port, atUs).role === "leader") {
+    const sentence = `${port} knows that a majority has ${entry} on disk, so it commits it. Two nodes are `
+      + "enough: it need not wait for the third.";
+    return progressStep(committed, appended, PROGRESS.committed, "commits", sentence);
+  }
+
+  const change = events.findLast(event => event.port === port && event.leader && event.at_us <= atUs);
+  const leaderPort = change?.at_us > appended.at_us ? portOfId(change.leader) : appended.port;
+  const sentence = `The leader tells ${port} that ${entry} is committed.`;
+  const step = progressStep(committed, appended, PROGRESS.committed, "committed", sentence);
+  return { ...step, port: leaderPort, toPort: port, style: termClass(appended.term) };
 }
 
 function progressStep({ at_us, port }, { term }, progress, label, sentence) {

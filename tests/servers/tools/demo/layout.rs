@@ -96,10 +96,11 @@ fn on_a_phone_the_result_of_an_action_comes_into_view() {
     wait_for_part(&browser, "#replay-title", "acknowledged");
     assert_in_view(&browser, &["#sentence", "#close-replay", "#past-banner", "#nodes"]);
 
+    browser.click("#close-replay");
     browser.run("window.scrollTo(0, 400)");
     browser.click(".node:last-child .kill");
     browser.wait_for_text(".node:last-child .role", "killed");
-    assert_in_view(&browser, &["#guide-text", "#guide-action", "#nodes"]);
+    assert_in_view(&browser, &["#guide-text", "#guide-action", "#nodes", "#lost"]);
 }
 
 fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {

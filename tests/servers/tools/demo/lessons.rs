@@ -37,7 +37,8 @@ fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
     wait_for_part(&browser, "#replay-title", "One write, acknowledged");
     browser.click("#close-replay");
     browser.wait_until("document.querySelectorAll('.entry.committed').length === 3");
-    assert_eq!(browser.eval(LEGEND), json!(["committed"]));
+    browser.wait_until(&format!("{LEGEND}.length === 2"));
+    assert_eq!(browser.eval(LEGEND), json!(["=7\nsets the counter to 7", "committed"]));
 
     for step in 4..7 {
         expect_step(&browser, step);

@@ -4,6 +4,7 @@
 //!   page, and leaves nothing behind: this file.
 //! - The page's buttons work, and it explains what has really happened: `page.rs`.
 //! - The introduction starts still, and each lab shows and grades its outcome: `lessons.rs`.
+//! - The counters, entries and traffic in the picture are those of the nodes: `picture.rs`.
 //! - A replay shows the past on the nodes' cards, and gives way to the present: `replay.rs`.
 //! - Nothing overlaps, with a wide font, long numbers or a narrow screen: `layout.rs`.
 //! - The page stays true whatever its user clicks: `random_actions.rs`.
@@ -14,6 +15,7 @@
 mod layout;
 mod lessons;
 mod page;
+mod picture;
 mod random_actions;
 mod replay;
 mod running_demo;

@@ -60,8 +60,8 @@ fn the_cards_show_each_moment_of_an_election_until_a_fault_brings_the_present_ba
     let pictures = watch_replay(&browser);
 
     let winner_at = |label| &find_picture(&pictures, label)[winner.to_string()];
-    assert_eq!(pictures[0][old_leader.to_string()], format!("killed, {old_term}, "));
-    assert_eq!(*winner_at("kill -9"), format!("follower, {old_term}, "));
+    assert_eq!(pictures[0][old_leader.to_string()], format!("killed, {old_term}, not recorded"));
+    assert_eq!(*winner_at("kill -9"), format!("follower, {old_term}, last entry"));
     assert_has(winner_at("leads term").as_str().unwrap(), "leader, ");
 
     let request =
@@ -91,7 +91,7 @@ fn a_write_is_committed_on_two_disks_before_it_is_acknowledged() {
     wait_for_part(&browser, "#replay-title", "acknowledged");
     wait_until("all nodes have saved and committed it", || {
         let diagram = browser.text("#steps");
-        diagram.matches("on disk").count() == 3 && diagram.matches("commits").count() == 3
+        diagram.matches("on disk").count() == 3 && diagram.matches("commit").count() == 3
     });
     let pictures = watch_replay(&browser);
 
@@ -100,12 +100,54 @@ fn a_write_is_committed_on_two_disks_before_it_is_acknowledged() {
     assert!(positions.is_sorted(), "{pictures:#?}");
     assert_eq!(find_picture(&pictures, "append #")["from"], leader);
     assert_eq!(find_picture(&pictures, "ok")["to"], leader);
+    assert_eq!(find_picture(&pictures, "committed")["from"], leader);
 
     let count = |picture: &Value, progress| picture.to_string().matches(progress).count();
     assert_eq!(count(find_picture(&pictures, "adds #"), ", in memory"), 1);
     let before_commit = &pictures[position_of(&pictures, "commits") - 1];
     assert!(count(before_commit, ", on disk") >= 2, "{before_commit}");
     assert_eq!(count(before_commit, ", committed"), 0);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn an_election_shows_the_timer_the_last_entries_and_the_votes_that_were_recorded() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    wait_for_more_increments_on_the_page(&browser);
+    let old_leader = demo.leader();
+    browser.click(&format!("[aria-label='Pause {old_leader}']"));
+    wait_for_part(&browser, "#guide-title", "took over");
+    browser.click("#open-replay");
+    wait_for_part(&browser, "#step-number", " of ");
+
+    let victory = browser.eval("lastElection.victory");
+    let winner = victory["port"].as_u64().unwrap() as u16;
+    let voter = demo.ports.into_iter().find(|port| ![old_leader, winner].contains(port)).unwrap();
+    let term = &victory["term"];
+    let shown = |port: u16, part: &str| browser.text(&format!("#node-{port} {part}"));
+    let go_to = |condition: &str| {
+        browser.run(&format!("stepByHand(replay.recording.steps.findIndex(step => {condition}))"));
+    };
+
+    go_to("step.label === 'times out'");
+    assert_eq!(browser.text(".acting .past-timer b"), "ran out");
+    assert_eq!(browser.eval("document.querySelector('.buttons').checkVisibility()"), false);
+
+    go_to(&format!(
+        "step.label === 'vote?' && step.port === {winner} && step.event.term === {term}"
+    ));
+    assert_eq!(shown(winner, ".tally b"), "1 of 3");
+    assert_eq!(shown(winner, ".ballot b"), "for itself");
+    let last_index = browser.eval("currentStep().event.index");
+    assert_eq!(shown(winner, ".entry b"), format!("#{last_index}"));
+
+    go_to("step.event === lastElection.victory");
+    let grant = json!({ "kind": "sent", "rpc": "vote", "reply": "granted", "term": term });
+    assert!(demo.has_event(voter, &grant));
+    assert_eq!(shown(voter, ".ballot b"), format!("for {winner}"));
+    assert_eq!(shown(old_leader, ".ballot b"), format!("none in term {term}"));
+    assert_eq!(shown(winner, ".tally b"), "2 of 3");
+    assert_eq!(shown(winner, ".entry small"), format!("term {term}"));
 }
 
 /// The clients of the node that is cut off wait for seconds, and the single write waits for them.
