@@ -1,4 +1,4 @@
-//! The layout of `--help`, and the examples in it.
+//! The layout of `--help` and `server -h`, and the examples in them.
 
 use crate::common::{assert_like, run_kvstore};
 
@@ -11,11 +11,46 @@ const SUBCOMMANDS: [&str; 5] = ["", "server", "client", "bench", "export"];
 fn every_help_begins_with_examples_and_fits_the_width() {
     for subcommand in SUBCOMMANDS {
         let help = run_kvstore(format!("{subcommand} --help")).success();
-        assert_eq!(run_kvstore(format!("{subcommand} -h")).success(), help);
+        if subcommand != "server" {
+            assert_eq!(run_kvstore(format!("{subcommand} -h")).success(), help);
+        }
 
         assert_eq!(help.lines().nth(2), Some("Examples:"), "{help}");
         for line in help.lines() {
             assert!(line.chars().count() <= COLUMNS_MAX, "{subcommand}: {line}");
+        }
+    }
+}
+
+#[test]
+fn the_short_help_of_the_server_fits_one_screen() {
+    let summary = run_kvstore("server -h").success();
+
+    // The shell's next prompt needs the last of the 24 lines.
+    assert!(summary.lines().count() < 24, "{summary}");
+    for line in summary.lines() {
+        assert!(line.chars().count() <= 80, "{line}");
+    }
+
+    assert_eq!(run_kvstore("server 9000 --raft -h").success(), summary);
+    assert_like(summary, "…--demo…--data-dir…--peer…--raft…Use --help to see all options…");
+}
+
+#[test]
+fn the_short_help_of_the_server_agrees_with_the_long_one() {
+    let summary = run_kvstore("server -h").success();
+    let help = run_kvstore("server --help").success();
+
+    let options: Vec<&str> = summary.lines().filter(|line| line.starts_with("  --")).collect();
+    assert!(!options.is_empty(), "{summary}");
+    for line in options {
+        let (usage, _description) = line.trim_start().split_once("  ").unwrap();
+        assert!(help.contains(&format!("  {usage}  ")), "--help has no {usage}");
+    }
+
+    for line in summary.lines() {
+        if let Some(start) = line.find("[default: ") {
+            assert!(help.contains(&line[start..]), "--help has another default: {line}");
         }
     }
 }
@@ -28,10 +63,26 @@ fn the_options_of_the_server_are_grouped_by_topic() {
     assert_like(help, expected);
 }
 
+/// `--help` is the only list of the server's options, so an option must not be missing its text.
+#[test]
+fn every_option_of_the_server_is_described() {
+    let help = run_kvstore("server --help").success();
+
+    let lines = help.lines().map(str::trim);
+    let options: Vec<&str> = lines.filter(|line| line.starts_with("--")).collect();
+    assert!(!options.is_empty(), "{help}");
+    for line in options {
+        let (_usage, description) = line.split_once("  ").unwrap_or_default();
+        assert!(description.trim_start().starts_with(char::is_alphabetic), "{line}");
+    }
+}
+
 #[test]
 fn the_examples_use_only_options_that_exist() {
-    for subcommand in SUBCOMMANDS {
-        let help = run_kvstore(format!("{subcommand} --help")).success();
+    let long_helps = SUBCOMMANDS.map(|subcommand| format!("{subcommand} --help"));
+
+    for request in long_helps.into_iter().chain(["server -h".into()]) {
+        let help = run_kvstore(request).success();
 
         for example in help.lines().filter_map(|line| line.strip_prefix("  kvstore ")) {
             // Keep the words up to the explanation, a redirection, or the command for the server.
