@@ -77,11 +77,12 @@ pub const MEMBERS_MAX: usize = 64;
 /// The settings of a node.
 #[derive(Args, Clone, Debug)]
 pub struct Configuration {
-    /// Port to listen on; 0 picks a free port
+    /// Port for clients, HTTP and the other nodes; 0 picks a free port
     #[arg(env = "KVSTORE_PORT", default_value_t = DEFAULT_PORT, value_parser = parse_port)]
     pub port: u16,
 
-    /// IP address to listen on. Any address other than loopback requires a password or --insecure
+    /// IP address to listen on; 127.0.0.1 also covers ::1. Any address other than loopback requires
+    /// a password or --insecure
     #[arg(long, env = "KVSTORE_BIND", value_name = "ADDR", default_value = "127.0.0.1")]
     #[arg(value_parser = parse_bind)]
     // A link-local address has its zone embedded, so use it through `addresses::socket_address`.
@@ -113,8 +114,8 @@ pub struct Configuration {
     #[arg(long, env = "KVSTORE_REDIS_CLUSTER", value_parser = BoolishValueParser::new())]
     pub redis_cluster: bool,
 
-    /// Refuse a write after which the keys and values would exceed this size; 0 means no limit.
-    /// Reads, deletes and writes replicated from other nodes are still accepted
+    /// Refuse a write after which the keys and values would exceed this size, such as 256MiB; 0
+    /// means no limit. Reads, deletes and writes replicated from other nodes are still accepted
     #[arg(long = "max-memory", env = "KVSTORE_MAX_MEMORY", value_name = "SIZE")]
     #[arg(default_value = "0", value_parser = parse_size)]
     pub memory_bytes_max: u64,
@@ -129,9 +130,9 @@ pub struct Configuration {
     #[arg(long, env = "KVSTORE_SALVAGE", value_parser = BoolishValueParser::new())]
     pub salvage: bool,
 
-    /// Replace stored timestamps that are too far in the future with the current time. Correct this
-    /// machine's clock first, and do this on every node that has such records before clients write
-    /// again
+    /// In eventual mode, replace stored timestamps that are too far in the future with the current
+    /// time. Correct this machine's clock first, and do this on every node that has such records
+    /// before clients write again
     #[arg(long, env = "KVSTORE_RESTAMP", value_parser = BoolishValueParser::new())]
     pub restamp: bool,
 
@@ -158,13 +159,14 @@ pub struct Configuration {
 /// The options for running a node as part of a cluster.
 #[derive(Args, Clone, Debug)]
 pub struct ReplicationOptions {
-    /// Address of another node in the cluster; may be repeated. One reachable node is enough to
-    /// discover the rest
+    /// A seed: the address of a node in the cluster, which may be this one. Repeat the option, or
+    /// separate addresses with commas. One reachable node is enough to discover the rest
     #[arg(long = "peer", env = "KVSTORE_PEER", value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(value_parser = parse_host_port)]
     pub seeds: Vec<String>,
 
-    /// Address that other nodes should use to connect to this node
+    /// Address that other nodes should use to connect to this node, if not the one it listens on.
+    /// Required if --bind 0.0.0.0 is combined with --peer or --raft
     #[arg(long, env = "KVSTORE_ADVERTISE", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_host_port)]
     pub advertise: Option<String>,
@@ -195,18 +197,19 @@ pub struct ReplicationOptions {
 #[derive(Args, Clone, Debug)]
 pub struct RaftOptions {
     /// Replicate with Raft: a write is acknowledged once a majority has it on disk, and reads are
-    /// never stale. Requires --data-dir, and must be set on every node of the cluster
+    /// never stale. Set it on every node of the cluster. Requires --data-dir, except with --nodes
     #[arg(long = "raft", env = "KVSTORE_RAFT", value_parser = BoolishValueParser::new())]
     #[arg(default_value_if("demo", "true", "true"))]
     pub is_on: bool,
 
-    /// With --raft, how long a node waits to hear from a leader before it starts an election. Each
-    /// wait is chosen at random, between this time and twice this time
+    /// With --raft, how long a node waits to hear from a leader before it starts an election, from
+    /// 100 to 60000. Each wait is chosen at random, between this time and twice this time
     #[arg(long = "election-timeout", env = "KVSTORE_ELECTION_TIMEOUT", value_name = "MS")]
     #[arg(default_value = "1000", value_parser = parse_election_timeout, requires = "is_on")]
     pub election_timeout: Duration,
 
-    /// With --raft, how long a request waits for a leader and a majority before it fails
+    /// With --raft, how long a request waits for a leader and a majority before it fails, from 1 to
+    /// 60
     #[arg(long = "request-timeout", env = "KVSTORE_REQUEST_TIMEOUT", value_name = "SECS")]
     #[arg(default_value = "3", requires = "is_on")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=60).map(Duration::from_secs))]
@@ -251,8 +254,9 @@ impl Default for Configuration {
 #[non_exhaustive]
 pub struct Settings {
     /// With --raft, create the cluster once this many nodes without data have met, including this
-    /// one. Give every node the same value and the same --peer list. A node that has data, or that
-    /// finds an existing cluster, ignores this option
+    /// one. Give every node the same value, from 1 to 64, and the same --peer list. A node that has
+    /// data, or that finds an existing cluster, ignores this option. With --nodes, it defaults to
+    /// their number
     #[arg(long, env = "KVSTORE_BOOTSTRAP_EXPECT", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
     pub bootstrap_expect: Option<u16>,

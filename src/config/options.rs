@@ -56,7 +56,8 @@ pub struct ServerOptions {
     pub check: bool,
 
     // The group "several" lets `--only` require either `--nodes` or `--demo`.
-    /// Run a local cluster of this many nodes in one terminal, on consecutive ports from PORT
+    /// Run a local cluster of 2 to 9 nodes in one terminal, on consecutive ports from PORT. It
+    /// cannot be combined with --demo
     #[arg(long, env = "KVSTORE_NODES", value_name = "N", default_value_if("demo", "true", "3"))]
     #[arg(value_parser = clap::value_parser!(u16).range(2..=9), group = "several")]
     #[arg(conflicts_with_all = ["check", "advertise"])]

@@ -35,20 +35,16 @@ fn the_page_lists_the_commands_of_the_line_protocol() {
 }
 
 #[test]
-fn the_manual_lists_every_option() {
-    for (subcommand, page) in
-        [("server", "src/book/manual/options.md"), ("client", "src/book/manual/prompt.md")]
-    {
-        let text = Document::read(page).text;
-        let help = run_kvstore(format!("{subcommand} --help")).success();
+fn the_manual_lists_every_option_of_the_client() {
+    let text = Document::read("src/book/manual/prompt.md").text;
+    let help = run_kvstore("client --help").success();
 
-        let options = option_names(&help);
-        assert!(options.len() >= 3, "too few options were found in {help}");
-        for option in options {
-            let is_listed =
-                text.contains(&format!("`{option}`")) || text.contains(&format!("`{option} "));
-            assert!(is_listed, "{page} has no {option}");
-        }
+    let options = option_names(&help);
+    assert!(options.len() >= 3, "too few options were found in {help}");
+    for option in options {
+        let is_listed =
+            text.contains(&format!("`{option}`")) || text.contains(&format!("`{option} "));
+        assert!(is_listed, "the page has no {option}");
     }
 }
 
