@@ -20,13 +20,9 @@
 //!
 //! # Limits
 //!
-//! A node does not wait for what cannot happen. If the followers that are connected and not
-//! [hung](crate::raft::resignation) are no majority, a leader waits for no successor. If the
-//! connected nodes are no majority even together with this one, as when all nodes are stopped at
-//! once, it stops at once.
-//!
-//! A follower of release 0.7 or earlier replies to the notice without waiting for its write. The
-//! leader therefore stays until such a follower has been silent for an election timeout.
+//! A node does not wait for what cannot happen. If the others are no majority, a leader only
+//! finishes its writes. If they are no majority even together with this node, as when all nodes are
+//! stopped at once, it stops at once.
 //!
 //! A notice looks like any other pre-vote. So a follower whose forwarded write hangs on a dead
 //! connection also delays its pre-vote for that former leader, until the connection times out.
@@ -93,7 +89,6 @@ impl Departure<'_> {
     pub(super) fn advance(&self, has_unanswered_clients: bool) -> Option<Duty> {
         // Collect these first: their locks must not be taken while the replica is locked.
         let connected = self.links.connected_ids();
-        let old_releases = self.links.ids_before_release_0_8();
         let inbound = self.links.inbound().incarnations();
         let callers: BTreeSet<NodeId> = inbound.iter().map(|caller| caller.node_id).collect();
 
@@ -103,26 +98,23 @@ impl Departure<'_> {
             let replica = &mut store_replica.raft;
             let own_id = replica.id();
 
-            let members = replica.members();
-            let can_commit = members.has_majority(|id| id == own_id || connected.contains(&id));
-            let can_have_successor =
-                members.has_majority(|id| connected.contains(&id) && !replica.is_hung(id));
-
             // The peers disconnect from a removed node because they do not need it, so that is no
-            // sign of a lost majority. Nor will it hear from its successor.
+            // sign of a lost majority.
+            let members = replica.members();
             let is_removed = replica.is_removed() && !replica.is_leader();
-            let duty = if is_removed {
-                None
+            let can_commit = members.has_majority(|id| id == own_id || connected.contains(&id));
+            let can_have_successor = members.has_majority(|id| connected.contains(&id));
+
+            let duty_to_peers = if is_removed {
+                refuse_writes(replica, &callers)
             } else if can_have_successor {
-                hand_over(replica)
+                hand_over(replica).or_else(|| refuse_writes(replica, &callers))
             } else if can_commit {
-                finish_alone(replica, &connected, has_unanswered_clients)
+                finish_writes(replica, &connected)
             } else {
                 return None;
             };
-
-            duty.or_else(|| refuse_writes(replica, &callers, &old_releases))
-                .or(has_unanswered_clients.then_some(Duty::AnswerClients))
+            duty_to_peers.or(has_unanswered_clients.then_some(Duty::AnswerClients))
         })
     }
 }
@@ -142,44 +134,21 @@ fn hand_over(replica: &mut Replica) -> Option<Duty> {
     replica.awaits_successor().then_some(Duty::AwaitSuccessor)
 }
 
-/// Has a leader that will get no successor commit its writes, tell its followers and its clients
-/// so, and only then resign.
-fn finish_alone(
-    replica: &mut Replica,
-    connected: &BTreeSet<NodeId>,
-    has_unanswered_clients: bool,
-) -> Option<Duty> {
-    if !replica.is_leader() {
-        return None;
-    }
-    if !replica.has_finished_writes(connected) {
-        return Some(Duty::ReplicateLog);
-    }
-    if has_unanswered_clients {
-        return Some(Duty::AnswerClients);
-    }
-
-    // Without a notice, a follower would keep forwarding until this node exits.
-    if !connected.is_empty() {
-        info!("resigning as the leader, although too few voters answer to elect a successor");
-        replica.resign();
-    }
-    None
-}
-
 /// Waits for the followers of a resigned leader to turn away. Only `callers`, the peers that have a
 /// connection to this node, can still send it a write.
-fn refuse_writes(
-    replica: &Replica,
-    callers: &BTreeSet<NodeId>,
-    old_releases: &BTreeSet<NodeId>,
-) -> Option<Duty> {
+fn refuse_writes(replica: &Replica, callers: &BTreeSet<NodeId>) -> Option<Duty> {
     let mut addresses = Vec::new();
-    for id in replica.followers_still_forwarding(|id| old_releases.contains(&id)) {
+    for id in replica.followers_still_forwarding() {
         if callers.contains(&id) {
             addresses.push(replica.members().display_name(id));
         }
     }
 
     if addresses.is_empty() { None } else { Some(Duty::RefuseWrites(addresses)) }
+}
+
+/// Has a leader that will get no successor commit its writes, and tell its followers so.
+fn finish_writes(replica: &Replica, connected: &BTreeSet<NodeId>) -> Option<Duty> {
+    let has_writes = replica.is_leader() && !replica.has_finished_writes(connected);
+    has_writes.then_some(Duty::ReplicateLog)
 }

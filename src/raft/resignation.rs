@@ -9,10 +9,6 @@
 //! election](super::timers). A does not count the votes in the replies. A reply only tells A that
 //! this follower has *turned away*, and will forward no further write to A.
 //!
-//! A hung follower never replies, and only its silence tells it from a slow one. So a follower
-//! counts as *hung* once it has been silent for an election timeout, which is also how long the
-//! followers would wait for A. That is the only timer here.
-//!
 //! A still votes, which helps the others to reach a majority. Raft's safety does not depend on any
 //! of this, because a leader may step down at any time.
 //!
@@ -25,6 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::messages::{RequestVote, VoteKind};
 use super::replica::Replica;
 use crate::base::types::{NodeId, Term};
+
+/// A follower that has not replied to the notice counts as hung once it has been silent this long.
+pub(crate) const HUNG_AFTER_MS: u64 = 1_500;
+
+/// How long a follower must be silent after its reply to the notice. A node of release 0.7 or
+/// earlier sends that reply even while a write that it has forwarded is still on its way.
+pub(crate) const QUIET_AFTER_REPLY_MS: u64 = 300;
 
 /// What a resigned leader knows about the nodes that it has led.
 #[derive(Debug)]
@@ -86,24 +89,14 @@ impl Resignation {
             follower.last_heard_ms = now_ms;
         }
     }
+
+    fn has_answered(&self, peer: NodeId) -> bool {
+        self.followers.get(&peer).is_some_and(|follower| follower.notice == Notice::Answered)
+    }
 }
 
 /// Before resigning.
 impl Replica {
-    /// Whether this node leads or has led `peer`, and has waited in vain for an election timeout to
-    /// hear from it. A follower that has replied to the notice has no reason to say more.
-    pub(crate) fn is_hung(&self, peer: NodeId) -> bool {
-        if let Some(progress) = self.role.progress(peer) {
-            return !self.is_within_election_timeout(progress.last_heard_ms);
-        }
-
-        let follower = self.resignation.as_ref().and_then(|resigned| resigned.followers.get(&peer));
-        follower.is_some_and(|follower| {
-            follower.notice != Notice::Answered
-                && !self.is_within_election_timeout(follower.last_heard_ms)
-        })
-    }
-
     /// Whether this node is a leader whose followers can do without it: a majority of the voters,
     /// not counting this node, responds and has the whole log.
     ///
@@ -111,8 +104,9 @@ impl Replica {
     /// does not matter whether the remaining followers are hung.
     pub(crate) fn can_be_replaced(&self) -> bool {
         let last_index = self.log.last().index;
-        let has_whole_log = |id| self.match_index(id) == Some(last_index);
-        self.members().has_majority(|id| has_whole_log(id) && !self.is_hung(id))
+        self.members().has_majority(|id| {
+            self.is_recently_active(id) && self.match_index(id) == Some(last_index)
+        })
     }
 
     /// Whether this node is a leader whose whole log is committed, and no responsive follower is
@@ -124,7 +118,7 @@ impl Replica {
         }
 
         for (&id, progress) in self.role.peers() {
-            let can_be_told = connected.contains(&id) && !self.is_hung(id);
+            let can_be_told = connected.contains(&id) && self.is_recently_active(id);
             if progress.awaited_commit.is_some() && can_be_told {
                 return false;
             }
@@ -140,7 +134,7 @@ impl Replica {
     pub fn resign(&mut self) {
         let mut followers = BTreeMap::new();
         for (&id, progress) in self.role.peers() {
-            let last_heard_ms = progress.last_heard_ms;
+            let last_heard_ms = progress.last_reply_ms.unwrap_or(self.now_ms);
             followers.insert(id, FormerFollower { notice: Notice::Unsent, last_heard_ms });
         }
 
@@ -164,29 +158,28 @@ impl Replica {
         self.resignation.as_ref().is_some_and(|resignation| last_term <= resignation.term)
     }
 
-    /// Returns the former followers from which a forwarded write may still arrive. The list is
-    /// empty unless this node has resigned.
-    ///
-    /// `replies_early` tells which followers reply to the notice even while a write that they have
-    /// forwarded is still on its way. For those, only silence counts.
-    pub(crate) fn followers_still_forwarding(
-        &self,
-        replies_early: impl Fn(NodeId) -> bool,
-    ) -> Vec<NodeId> {
+    /// Returns the former followers from which a forwarded write may still arrive, apart from hung
+    /// ones that a majority can do without. The list is empty unless this node has resigned.
+    pub(crate) fn followers_still_forwarding(&self) -> Vec<NodeId> {
         let Some(resignation) = &self.resignation else {
             return Vec::new();
         };
+        let has_majority_answered = self.members().has_majority(|id| resignation.has_answered(id));
 
         let mut forwarding = Vec::new();
         for (&id, follower) in &resignation.followers {
-            let has_turned_away = follower.notice == Notice::Answered && !replies_early(id);
-            let is_silent = !self.is_within_election_timeout(follower.last_heard_ms);
+            let silent_ms = self.now_ms.saturating_sub(follower.last_heard_ms);
+            let is_done = if self.leader() == Some(id) {
+                // The successor is never silent. But its heartbeats come on the connection on which
+                // it used to forward, so all of its writes have been answered.
+                true
+            } else if follower.notice == Notice::Answered {
+                silent_ms >= QUIET_AFTER_REPLY_MS
+            } else {
+                has_majority_answered && silent_ms >= HUNG_AFTER_MS
+            };
 
-            // The successor's heartbeats come on the connection on which it used to forward, so all
-            // of its writes have been answered.
-            let is_successor = self.leader() == Some(id);
-
-            if !has_turned_away && !is_silent && !is_successor {
+            if !is_done {
                 forwarding.push(id);
             }
         }

@@ -11,9 +11,8 @@ use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
 use crate::consensus::departure::Duty;
 use crate::peers::messages::raft_messages::ForwardReply;
+use crate::raft::resignation::{HUNG_AFTER_MS, QUIET_AFTER_REPLY_MS};
 use crate::raft::{Replica, RequestVoteReply};
-
-const ELECTION_TIMEOUT_MS: u64 = 1_000;
 
 /// Returns a leader, and its links to nodes 2 and 3, which both have its whole log.
 fn leader_with_two_followers() -> (TestNode, [TestLink; 2]) {
@@ -41,13 +40,14 @@ fn follow_node_2(node: &TestNode) {
     node.append(&append_request(term, last, last.index, &[noop])).expect("accepted");
 }
 
-/// Returns the leader of five voters just after its election. Its clock moves only when the test
-/// sets it.
-fn leader_of_five() -> Replica {
+/// Returns the leader of five voters just after it has resigned, at time 0. Its clock moves only
+/// when the test sets it.
+fn resigned_leader_of_five() -> Replica {
     let voters: Vec<(NodeId, &str)> = (1..=5).map(|id| (id, "localhost:1")).collect();
     let state = PersistentState::with_members(Membership::with_voters(0x5EED, &voters));
+    let election_timeout_ms = 1_000;
     let seed = 1;
-    let mut replica = Replica::new(OWN_ID, state, ELECTION_TIMEOUT_MS, seed, 0);
+    let mut replica = Replica::new(OWN_ID, state, election_timeout_ms, seed, 0);
 
     replica.set_time(replica.next_tick_ms());
     replica.tick();
@@ -55,11 +55,10 @@ fn leader_of_five() -> Replica {
         grant_request(&mut replica, voter);
     }
     assert!(replica.is_leader());
-    replica
-}
 
-fn let_time_pass(replica: &mut Replica, duration_ms: u64) {
-    replica.set_time(replica.now_ms() + duration_ms);
+    replica.set_time(0);
+    replica.resign();
+    replica
 }
 
 /// Has `voter` grant the replica's next pre-vote, vote or notice.
@@ -143,49 +142,38 @@ fn a_resigned_leader_stays_until_every_follower_has_turned_away() {
     assert_eq!(advance(&leader), Some(Duty::RefuseWrites(vec!["localhost:3".into()])));
 
     link_to_3.grant_vote();
-    assert_eq!(advance(&leader), None);
+    wait_for("the end of the departure", || advance(&leader).is_none().then_some(()));
 }
 
-/// Node 2 is slow to store an entry, but its clients' writes keep arriving.
 #[test]
-fn a_follower_is_hung_after_an_election_timeout_without_a_reply_or_a_request() {
-    let mut replica = leader_of_five();
-    let_time_pass(&mut replica, ELECTION_TIMEOUT_MS - 1);
-    replica.record_contact(2);
-    assert!(!replica.is_hung(3));
-
-    let_time_pass(&mut replica, 1);
-    assert!(replica.is_hung(3) && !replica.is_hung(2));
-
-    // The silence before the resignation counts, so the leader does not wait a second time.
-    replica.resign();
-    assert_eq!(replica.followers_still_forwarding(|_| false), [2]);
-
-    // After its reply to the notice, a follower may be silent and still elect a successor.
+fn a_resigned_leader_gives_up_on_a_silent_follower_only_if_a_majority_has_turned_away() {
+    let mut replica = resigned_leader_of_five();
     grant_request(&mut replica, 2);
-    let_time_pass(&mut replica, ELECTION_TIMEOUT_MS);
-    assert!(replica.is_hung(3) && !replica.is_hung(2));
+    grant_request(&mut replica, 3);
+
+    replica.set_time(HUNG_AFTER_MS);
+    assert_eq!(replica.followers_still_forwarding(), [4, 5]);
+
+    grant_request(&mut replica, 4);
+    assert_eq!(replica.followers_still_forwarding(), [4], "node 4 has only just replied");
 }
 
 /// Node 4 runs an earlier release, and has replied to the notice in the middle of a large write.
 /// Node 5 is holding back its reply until its own large write is answered.
 #[test]
 fn a_resigned_leader_stays_while_a_request_is_arriving() {
-    let replies_early = |id| id == 4;
-    let mut replica = leader_of_five();
-    replica.resign();
+    let mut replica = resigned_leader_of_five();
     for follower in [2, 3, 4] {
         grant_request(&mut replica, follower);
     }
-    assert_eq!(replica.followers_still_forwarding(replies_early), [4, 5]);
 
-    let_time_pass(&mut replica, ELECTION_TIMEOUT_MS);
+    replica.set_time(HUNG_AFTER_MS);
     replica.record_contact(4);
     replica.record_contact(5);
-    assert_eq!(replica.followers_still_forwarding(replies_early), [4, 5]);
+    assert_eq!(replica.followers_still_forwarding(), [4, 5]);
 
-    let_time_pass(&mut replica, ELECTION_TIMEOUT_MS);
-    assert!(replica.followers_still_forwarding(replies_early).is_empty());
+    replica.set_time(HUNG_AFTER_MS + QUIET_AFTER_REPLY_MS);
+    assert_eq!(replica.followers_still_forwarding(), [5]);
 }
 
 #[test]
@@ -331,6 +319,7 @@ fn a_leader_that_cannot_be_replaced_commits_its_writes_and_tells_their_followers
     // Node 3 alone is no majority.
     let (leader, [link_to_2, mut link]) = leader_with_two_followers();
     link_to_2.close(&leader);
+    assert_eq!(advance(&leader), None);
 
     leader.request(3, forwarded_write()).expect("accepted");
     leader.consensus.driver.seal_and_persist();
@@ -339,25 +328,9 @@ fn a_leader_that_cannot_be_replaced_commits_its_writes_and_tells_their_followers
     link.accept_append();
     assert_eq!(advance(&leader), Some(Duty::ReplicateLog), "node 3 has not heard of the commit");
 
-    // No other node could answer this node's own clients either.
     link.accept_append();
-    let has_unanswered_clients = true;
-    let duty = leader.consensus.departure().advance(has_unanswered_clients);
-    assert_eq!(duty, Some(Duty::AnswerClients));
-    assert!(is_leader(&leader));
-}
-
-/// Node 3 keeps retrying the writes that the leader refuses. If the leader just exited, one of them
-/// could be in flight.
-#[test]
-fn a_leader_that_cannot_be_replaced_stays_until_its_follower_has_turned_away() {
-    let (mut leader, [link_to_2, mut link_to_3]) = leader_with_two_followers();
-    link_to_2.close(&leader);
-    leader.connections.remove(&2);
-    assert_eq!(advance(&leader), Some(Duty::RefuseWrites(vec!["localhost:3".into()])));
-
-    link_to_3.grant_vote();
     assert_eq!(advance(&leader), None);
+    assert!(is_leader(&leader));
 }
 
 #[test]
@@ -367,8 +340,7 @@ fn a_stopping_leader_does_not_wait_to_tell_a_disconnected_follower_of_a_commit()
     commit_all(&leader, &mut link_to_3);
     link_to_2.close(&leader);
 
-    advance(&leader);
-    assert!(!is_leader(&leader));
+    assert_eq!(advance(&leader), None);
 }
 
 /// This is what the leader sees when all nodes of a busy cluster are stopped at once.

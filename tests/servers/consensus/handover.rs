@@ -1,6 +1,6 @@
 //! A leader that is stopped gracefully hands over to a successor first.
 
-use crate::common::{FAST_ELECTIONS, RaftCluster, query, under_load, wait_until};
+use crate::common::{RaftCluster, query, under_load, wait_until};
 
 fn read_visits(cluster: &RaftCluster) -> usize {
     cluster.query("GET visits").parse().expect("a number")
@@ -47,21 +47,4 @@ fn stopping_the_leader_leaves_no_write_at_a_follower_unknown() {
         cluster.wait_until_converged();
         assert_eq!(read_visits(&cluster), acknowledged);
     }
-}
-
-/// The other two are no majority, so there will be no successor to wait for.
-#[test]
-fn a_hung_follower_does_not_make_the_leader_of_three_wait_for_its_time_limit() {
-    let mut cluster = RaftCluster::founders(3, &[FAST_ELECTIONS]);
-    cluster.start_stopped();
-    cluster.wait_until_ready();
-    let leader = cluster.leader();
-    cluster[(leader + 1) % 3].set_paused(true);
-
-    let mut leaders_process = cluster[leader].take();
-    leaders_process.connect().send("SET name Dylan\nSHUTDOWN\n");
-
-    assert_eq!(leaders_process.exit_code(), Some(0));
-    let log = leaders_process.log();
-    assert!(!log.contains("stopping, although"), "{log}");
 }

@@ -29,9 +29,8 @@ const OPTIONS: [&str; 2] = ["--election-timeout=2000", "--request-timeout=60"];
 const LARGE_VALUE_BYTES: usize = 2 * 1024 * 1024;
 const PIPELINE_LEN: usize = 3;
 
-/// A follower that is paused for longer than this may be taken for hung. That takes an election
-/// timeout of silence, which can begin a little before the pause.
-const SLOW_PAUSE_MAX: Duration = Duration::from_millis(1_500);
+/// A follower that is paused for longer than this may be taken for hung.
+const SLOW_PAUSE_MAX: Duration = Duration::from_millis(1_200);
 
 /// Keeps clients that are being refused from taking the processor away from the nodes.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(5);
@@ -118,10 +117,15 @@ impl Round {
             Departure::StopFollower | Departure::RemoveFollower => (follower, leader),
         };
 
-        // Of three nodes, the two that stay are both needed for a majority, so neither may hang.
-        let slow = Health::Slow(Duration::from_millis(random.below(1_400)));
-        let worst = if node_count == 3 { slow } else { Health::Hung };
-        let health = pick(random, &[Health::Healthy, slow, worst]);
+        // Of three nodes, the two that stay are both needed for a majority. So neither may hang,
+        // but one may be slow for longer than it takes to give up on a follower that is not needed.
+        let health = if node_count == 3 {
+            let pause = Duration::from_millis(random.below(2_500));
+            pick(random, &[Health::Healthy, Health::Slow(pause), Health::Slow(pause)])
+        } else {
+            let pause = Duration::from_millis(random.below(800));
+            pick(random, &[Health::Healthy, Health::Slow(pause), Health::Hung])
+        };
 
         let has_large_writes = random.one_in(2);
         Round { seed, departure, leaving, troubled, health, bystander, has_large_writes }
@@ -157,9 +161,10 @@ impl Round {
             },
         );
 
+        let is_troubled_needed = ports.len() == 3;
         let may_seem_hung = self.health == Health::Hung || paused_for > SLOW_PAUSE_MAX;
         for (index, counter) in counters.iter().enumerate() {
-            let is_given_up = index == self.troubled && may_seem_hung;
+            let is_given_up = index == self.troubled && may_seem_hung && !is_troubled_needed;
             let is_cut_off = index == self.leaving && self.departure == Departure::RemoveFollower;
 
             let value = counter.read(&cluster[self.bystander]);
