@@ -162,7 +162,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns the current epoch. A follower compares it with the one from before its read.
+    /// Returns the current epoch. A reader compares it with the one from before its read.
     #[inline]
     pub(super) fn transfer_epoch(&self) -> TransferEpoch {
         TransferEpoch(self.transfer_epoch.load(Ordering::SeqCst))

@@ -20,10 +20,14 @@
 //!
 //! # A write confirms the reads around it
 //!
-//! A batch with a write in the same term as its reads needs no read round. That write entered the
-//! log after the whole batch had arrived. If a later leader had committed anything by then, the
-//! write could never be committed. So its commit proves that the reads have missed nothing. This
-//! lets a leader answer such a batch even after it has resigned, when it can start no round.
+//! The table has one exception. If the batch's first write is in the same term as the leader's
+//! reads, they need no read round. That write entered the log after the whole batch had arrived. If
+//! a later leader had committed anything by then, the write could never be committed. So its commit
+//! proves that the reads have missed no later leader's write. This lets a leader answer such a
+//! batch even after it has resigned, when it can start no round.
+//!
+//! The commit does not prove that the node was still the leader *while* it read. So a read checks
+//! that it can still see the batch's own writes, and that no state transfer has replaced the store.
 
 use std::mem;
 use std::sync::Arc;
@@ -79,6 +83,8 @@ struct PendingBatch {
     first_write_term: Option<Term>,
     /// The term in which this node served reads as the leader. A majority has yet to confirm it.
     leader_read_term: Option<Term>,
+    /// The transfer epoch from before the first of those reads.
+    leader_read_epoch: Option<TransferEpoch>,
     /// On a follower, the result of waiting for a read index. All reads of the batch share it.
     follower_read: Option<Result<TransferEpoch, Refusal>>,
     /// The error with which the whole batch has failed.
@@ -232,8 +238,8 @@ impl ClientBatch {
         let proposal = mem::take(&mut self.pending.unsent);
         let has_client_write = mem::take(&mut self.pending.has_unsent_client_write);
 
-        // A read from a leadership that has ended will fail the batch. Fail it now, while that puts
-        // none of these writes in doubt.
+        // An unconfirmed read from a leadership that has ended will fail the batch. Fail it now,
+        // while that puts none of these writes in doubt.
         let read_term = self.pending.term_to_confirm();
         if read_term.is_some() && read_term != self.driver.ready_leader_term() {
             return Err(self.fail());
@@ -292,7 +298,10 @@ impl ClientBatch {
             self.flush_proposal(self.forwarder.request_deadline())?;
         }
 
+        let epoch = self.applier.transfer_epoch();
         if let Some(term) = self.driver.ready_leader_term() {
+            self.pending.leader_read_epoch.get_or_insert(epoch);
+
             // A read round confirms a single term. If an earlier read of this batch was in another
             // term, it can no longer be confirmed.
             let first_read_term = *self.pending.leader_read_term.get_or_insert(term);
@@ -335,9 +344,11 @@ impl ClientBatch {
 
     /// Returns a copy of the leader's latest write to `key` that is not applied yet, if there is
     /// one. This is how a read sees an earlier write of its own batch without waiting for the
-    /// commit.
-    pub(crate) fn read_unapplied(&mut self, key: &[u8]) -> Option<UnappliedCopy> {
-        self.driver.with_store_replica(|store_replica| {
+    /// commit. If there is none, the caller may read the store.
+    pub(crate) fn read_unapplied(&mut self, key: &[u8]) -> Result<Option<UnappliedCopy>> {
+        let mut is_deposed = false;
+        let copy = self.driver.with_store_replica(|store_replica| {
+            is_deposed = store_replica.raft.leader_term() != self.pending.leader_read_term;
             let write = store_replica.find_unapplied(key)?;
 
             // The value may come from another client's entry, later than any of this batch. It must
@@ -348,7 +359,15 @@ impl ClientBatch {
             };
             self.pending.depend_on(newest, newest);
             Some(UnappliedCopy { record: write.record().as_ref().map(StoredRecord::new) })
-        })
+        });
+
+        // A node that has stepped down since `prepare_read` can no longer search its entries, so
+        // the batch's writes must reach the store first.
+        if is_deposed && copy.is_none() {
+            self.wait_for_writes(self.forwarder.request_deadline())?;
+            self.applier.apply_entries_if_needed();
+        }
+        Ok(copy)
     }
 }
 
@@ -386,7 +405,11 @@ impl ClientBatch {
             Some(Err(_)) | None => true,
         };
 
-        if !leader_reads_are_valid || !follower_reads_are_valid {
+        let leader_read_epoch = self.pending.leader_read_epoch.take();
+        let is_store_replaced =
+            leader_read_epoch.is_some_and(|epoch| self.applier.transfer_epoch() != epoch);
+
+        if !leader_reads_are_valid || !follower_reads_are_valid || is_store_replaced {
             return Err(self.fail());
         }
         Ok(())

@@ -7,7 +7,7 @@ use super::links::{
 use super::*;
 use crate::command::operation::{Mutation, Operation, ResultKind};
 use crate::consensus::state_machine::request::AtomicRequest;
-use crate::raft::ReadRound;
+use crate::raft::{ReadRound, Replica};
 
 /// The only entry of a new follower.
 const FIRST_ID: EntryId = EntryId { index: 1, term: FOLLOWER_TERM };
@@ -114,7 +114,8 @@ fn another_clients_write_is_not_revealed_before_it_is_committed() {
     write(&leader, b"others", &mut leader.consensus.new_batch());
 
     prepare_linearizable_read(&mut batch).expect("the node is the leader");
-    let copy = batch.read_unapplied(b"others").expect("it is not applied");
+    let copy = batch.read_unapplied(b"others").expect("still the leader");
+    let copy = copy.expect("it is not applied");
     assert_eq!(copy.record.expect("it is no delete").value(), Some(&b"1"[..]));
     let client = finish(&leader, batch);
     assert!(client.is_held_back());
@@ -126,6 +127,22 @@ fn another_clients_write_is_not_revealed_before_it_is_committed() {
 
     link.accept_append();
     client.result().expect("both entries are committed");
+}
+
+/// The write confirms the read, so no read round would notice that the node has stepped down.
+#[test]
+fn a_leader_that_steps_down_during_a_read_still_sees_the_batchs_write() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = leader.consensus.new_batch();
+    write(&leader, b"k", &mut batch);
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+
+    commit_all(&leader, &mut link);
+    leader.consensus.driver.change_replica(Replica::resign);
+    let copy = batch.read_unapplied(b"k").expect("the write is committed");
+
+    assert!(copy.is_none(), "only a leader searches its entries");
+    assert_eq!(leader.consensus.applier.store().size().keys, 1, "the store lacks the write");
 }
 
 #[test]
@@ -232,4 +249,20 @@ fn each_step_of_a_state_transfer_invalidates_a_followers_read() {
 
         finish(&follower, batch).result().expect_err("the read may have seen half of the transfer");
     }
+}
+
+#[test]
+fn a_state_transfer_invalidates_a_read_that_a_write_has_confirmed() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let mut batch = leader.consensus.new_batch();
+    write(&leader, b"k", &mut batch);
+    prepare_linearizable_read(&mut batch).expect("the node is the leader");
+    commit_all(&leader, &mut link);
+    leader.consensus.applier.apply_entries_if_needed();
+
+    let next_term = leader.consensus.driver.inspect_replica(Replica::term) + 1;
+    leader.begin_transfer(next_term).expect("accepted");
+    leader.request(leader_of(next_term), PeerRequest::Merge(Vec::new())).expect("accepted");
+
+    finish(&leader, batch).result().expect_err("the read may have seen half of the transfer");
 }
