@@ -51,9 +51,10 @@ pub enum MemberChange {
 /// A read round with which a leader finds out who would be left after a removal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemovalCheck {
-    id: NodeId,
     round: u64,
-    started_ms: u64,
+    /// A check that nobody has asked about for an election timeout is dropped, because the replies
+    /// that it has collected are too old for the next request.
+    last_asked_ms: u64,
 }
 
 /// Changing the membership.
@@ -104,16 +105,17 @@ impl Replica {
     /// Returns the read round that checks the removal of `id`, after starting one if there is no
     /// recent one. Returns `None` unless this node is a ready leader.
     fn removal_round(&mut self, id: NodeId) -> Option<u64> {
-        if let Some(check) = self.role.leader_state()?.removal_check
-            && check.id == id
-            && self.is_within_election_timeout(check.started_ms)
-        {
-            return Some(check.round);
-        }
+        let mut checks = self.role.leader_state()?.removal_checks.clone();
+        checks.retain(|_, check| self.is_within_election_timeout(check.last_asked_ms));
 
-        let round = self.start_read_round()?.number;
+        let round = match checks.get(&id) {
+            Some(check) => check.round,
+            None => self.start_read_round()?.number,
+        };
+        checks.insert(id, RemovalCheck { round, last_asked_ms: self.now_ms });
+
         if let Role::Leader(state) = &mut self.role {
-            state.removal_check = Some(RemovalCheck { id, round, started_ms: self.now_ms });
+            state.removal_checks = checks;
         }
         Some(round)
     }

@@ -287,6 +287,17 @@ fn a_removal_waits_until_the_remaining_majority_has_replied_again() {
     assert!(ask_to_remove(&leader, 2));
 }
 
+#[test]
+fn a_second_removal_does_not_restart_the_check_of_the_first() {
+    let (leader, [_link_to_2, mut link_to_3]) = leader_with_two_followers();
+    assert!(!ask_to_remove(&leader, 2));
+    assert!(!ask_to_remove(&leader, 3));
+
+    link_to_3.accept_append();
+
+    assert!(ask_to_remove(&leader, 2));
+}
+
 /// A write behind the removal would never be committed by this leader, which would then never hear
 /// what has become of it.
 #[test]
