@@ -173,8 +173,8 @@ fn classify_bans(members: &MemberList, own: &Hello, peer: &Hello) -> Option<Verd
     }
 
     // Believe the ban only if it comes from this node's own cluster: the peer is a member, or has
-    // also banned a node that is a member here. Raft nodes have already compared their cluster ids,
-    // and one that was removed while it was joining knows no members.
+    // also banned a node that is a member here. A Raft node that was removed while it was joining
+    // knows no members, so it believes any ban of its id, which no other cluster can know.
     let is_member = members.link_for_node(peer.node_id).is_some();
     let has_banned_a_member = peer.bans.iter().any(|id| members.link_for_node(*id).is_some());
     if is_member || has_banned_a_member || own.is_raft {
@@ -262,7 +262,7 @@ pub(in crate::peers) fn is_duplicate_check(refusal: &Refusal) -> bool {
 fn duplicate_id_reason(copy: &Hello) -> String {
     let address = escape_text(&copy.address);
 
-    // In Raft mode, a copy has no writes of its own to save.
+    // The copy of a Raft member cannot commit writes of its own, unless it is the only voter.
     let first_step = if copy.is_raft {
         format!("Restart {address}")
     } else {

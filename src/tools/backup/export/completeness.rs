@@ -84,7 +84,8 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo) -> Result<String> {
     let reason = if log.has_diverged {
         format!(
             "because the log diverged before this node learned whether they are committed. To \
-             include them, stop this node, {force_new_cluster}"
+             include them, stop this node, {force_new_cluster}. It is then a cluster of its own, \
+             so keep clients away from it"
         )
     } else if log.entries_missing > 0 {
         "which this node has not received yet: try again later, or export from another node"
