@@ -26,12 +26,15 @@ const WIDTHS: [u32; 4] = [PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
 #[ignore = "drives a browser"]
 fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
     let Some((browser, _demo)) = open_page_to_measure("") else { return };
+    let button_top = "byId('guide-action').getBoundingClientRect().top + scrollY";
+    let mut button_tops = Vec::new();
 
     for (step, button) in
         ["Next", "Next", "Send one write", "Next", "Next", "Next", "Start"].into_iter().enumerate()
     {
         wait_for_part(&browser, "#guide-label", &format!("Introduction, {}", step + 1));
         check_layout(&browser);
+        button_tops.push(browser.eval(button_top));
         press_guide_button(&browser, button);
 
         if button == "Send one write" {
@@ -39,6 +42,7 @@ fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
             check_layout_of_replay(&browser);
         }
     }
+    assert!(button_tops.iter().all(|top| *top == button_tops[0]), "Next moves: {button_tops:?}");
 
     open_lab_and_guess(&browser, "#isolated-leader-lab", "Committed later");
     wait_for_more_increments_on_the_page(&browser);
