@@ -10,16 +10,20 @@ const LOG_AGE_MAX_US = 300_000;
 function findElectionState(port, { role, term }, steps) {
   const own = events.filter(event => event.port === port && event.at_us >= steps[0].at_us);
   const atUs = steps.at(-1).at_us;
+  const lastEntry = findLastEntry(own, role, atUs) ?? findLastReportedEntry(port, steps[0].event, atUs);
 
   return {
-    ...findLastEntry(own, role, atUs),
+    ...lastEntry,
     timer: role === "leader" ? undefined : findPastTimer(own, atUs),
     vote: describeVote(port, term, steps),
     tally: role === "follower" ? undefined : countVotes(port, steps),
   };
 }
 
-/** Returns a `log` that has only the node's last entry, and the caption of that entry as `progress`. */
+/**
+ * Returns a `log` that has only the node's last entry, and the caption of that entry as `progress`. Returns
+ * `undefined` if the node's events do not tell.
+ */
 function findLastEntry(own, role, atUs) {
   const recorded = own.filter(event => event.log !== undefined);
   const before = recorded.findLast(event => event.at_us <= atUs);
@@ -27,14 +31,34 @@ function findLastEntry(own, role, atUs) {
   // A node that has lost its leader gets no entries, so its next event tells too. A leader's log still grows.
   const event = before ?? (role === "leader" ? undefined : recorded[0]);
   if (event === undefined) {
-    return { log: EMPTY_LOG, progress: "not recorded" };
+    return undefined;
   }
 
   const { last_index: index, last_term: term, commit_index: commitIndex } = event.log;
-  const terms = [{ term, first_index: index }];
-  const log = { last_index: index, commit_index: commitIndex, terms, entries: [] };
   const ageUs = atUs - event.at_us;
-  return { log, progress: ageUs > LOG_AGE_MAX_US ? `${formatDuration(ageUs)} ago` : "last entry" };
+  const progress = ageUs > LOG_AGE_MAX_US ? `${formatDuration(ageUs)} ago` : "last entry";
+  return { log: logEndingAt(index, term, commitIndex), progress };
+}
+
+/**
+ * Like `findLastEntry`, for the old leader, which records no event when a fault strikes it. This uses its
+ * report from before the fault. It may have appended more since, so the caption always gives the age.
+ */
+function findLastReportedEntry(port, fault, atUs) {
+  const earlier = clusterBeforeFault.get(fault);
+  const node = earlier?.nodes.find(candidate => candidate.port === port);
+  if (!node?.raft) {
+    return { log: EMPTY_LOG, progress: "not recorded" };
+  }
+
+  const { last_index: index, commit_index: commitIndex } = node.raft;
+  const ageUs = Math.max(0, atUs - earlier.now_us + 1000 * node.report_age_ms);
+  const log = logEndingAt(index, termAt(node.raft, index), commitIndex);
+  return { log, progress: `${formatDuration(ageUs)} ago` };
+}
+
+function logEndingAt(index, term, commitIndex) {
+  return { last_index: index, commit_index: commitIndex, terms: [{ term, first_index: index }], entries: [] };
 }
 
 /** Returns `{ text, share }` if a follower's timer is about to end, or has just ended, and else nothing. */

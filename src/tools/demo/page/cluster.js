@@ -24,6 +24,9 @@ let events = [];
 /** The supervisor's number for the last event that has arrived. */
 let lastEventNumber = 0;
 
+/** For each event that injected a fault, the `cluster` that the page had seen last, if there was one. */
+const clusterBeforeFault = new WeakMap();
+
 async function sendRequest(path, method) {
   // `location.origin` leaves out a password in the page's URL, which `fetch` would reject.
   const signal = AbortSignal.timeout(method === "GET" ? POLL_TIMEOUT_MS : ACTION_TIMEOUT_MS);
@@ -43,12 +46,15 @@ async function pollCluster() {
     location.reload();
     return;
   }
-  cluster = state;
 
   for (const { number, port, event } of state.events) {
     events.push({ ...event, port });
     lastEventNumber = number;
+    if (INJECTION_KINDS.includes(event.kind)) {
+      clusterBeforeFault.set(events.at(-1), cluster);
+    }
   }
+  cluster = state;
   events = events.sort((a, b) => a.at_us - b.at_us).slice(-EVENTS_MAX);
 }
 

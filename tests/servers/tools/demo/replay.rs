@@ -60,7 +60,9 @@ fn the_cards_show_each_moment_of_an_election_until_a_fault_brings_the_present_ba
     let pictures = watch_replay(&browser);
 
     let winner_at = |label| &find_picture(&pictures, label)[winner.to_string()];
-    assert_eq!(pictures[0][old_leader.to_string()], format!("killed, {old_term}, not recorded"));
+    let old_card = pictures[0][old_leader.to_string()].as_str().unwrap();
+    assert_has(old_card, &format!("killed, {old_term}, "));
+    assert_has(old_card, "s ago");
     assert_eq!(*winner_at("kill -9"), format!("follower, {old_term}, last entry"));
     assert_has(winner_at("leads term").as_str().unwrap(), "leader, ");
 
@@ -146,6 +148,7 @@ fn an_election_shows_the_timer_the_last_entries_and_the_votes_that_were_recorded
     assert!(demo.has_event(voter, &grant));
     assert_eq!(shown(voter, ".ballot b"), format!("for {winner}"));
     assert_eq!(shown(old_leader, ".ballot b"), format!("none in term {term}"));
+    assert_eq!(shown(old_leader, ".entry small"), shown(old_leader, ".term"));
     assert_eq!(shown(winner, ".tally b"), "2 of 3");
     assert_eq!(shown(winner, ".entry small"), format!("term {term}"));
 }
