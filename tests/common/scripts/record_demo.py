@@ -5,7 +5,8 @@
     tests/common/scripts/record_demo.py target/release/kvstore src/book/assets/demo.gif
 
 Needs chromium, ffmpeg and the ports 8080 to 8082. The animation plays at the speed at which it was
-recorded. It is cropped to the explanation and the nodes, and the README shows it without scaling.
+recorded. It is cropped to the explanation, the nodes and the count of lost writes, and the README
+shows it without scaling. Install the font Inter, which the page prefers.
 """
 
 import base64
@@ -20,16 +21,20 @@ from pathlib import Path
 
 # The narrowest window in which each log is beside its node.
 WIDTH = 800
-HEIGHT = 900
+HEIGHT = 1100
+MARGIN_BELOW_LOSSES = 7
 FRAMES_PER_SECOND = 10
 BYTES_MAX = 1_500_000
 
 # The script of the animation, in seconds.
-PAGE_LOAD = 2
-WARM_UP = 4
+WARM_UP = 3
 BEFORE_CUT = 3
-WHILE_CUT_OFF = 5.5
-AFTER_HEAL = 6
+AFTER_ELECTION = 3
+AFTER_VERDICT = 1
+AFTER_CLIENTS_STOP = 2
+LAST_FRAME = 3
+
+WAIT_MAX = 20
 
 
 class Browser:
@@ -97,6 +102,19 @@ class Browser:
             self.evaluate("0")
             time.sleep(0.02)
 
+    def watch_until(self, condition):
+        deadline = time.monotonic() + WAIT_MAX
+        while not self.evaluate(condition):
+            if time.monotonic() > deadline:
+                sys.exit(f"gave up waiting for {condition}")
+            time.sleep(0.02)
+
+    def watch_until_text(self, element_id, text):
+        self.watch_until(f"document.getElementById({element_id!r})?.textContent.includes({text!r})")
+
+    def click(self, element_id):
+        self.evaluate(f"document.getElementById({element_id!r}).click()")
+
     def close(self):
         self.session = None
         with contextlib.suppress(BrokenPipeError):
@@ -124,21 +142,29 @@ def record(browser, address):
     browser.call("Emulation.setDeviceMetricsOverride",
                  width=WIDTH, height=HEIGHT, deviceScaleFactor=1, mobile=False)
     browser.call("Page.navigate", url=address)
-    browser.watch(PAGE_LOAD)
-    browser.evaluate("document.getElementById('isolated-leader-lab').click()")
+    browser.watch_until_text("guide-label", "Introduction")
+    browser.click("isolated-leader-lab")
     browser.watch(WARM_UP)
-    browser.evaluate("document.querySelector('#guesses [data-key=Dropped]').click()")
-    browser.watch(0.5)
 
     browser.call("Page.startScreencast", format="png")
     browser.watch(BEFORE_CUT)
-    for seconds in [WHILE_CUT_OFF, AFTER_HEAL]:
-        browser.evaluate("document.getElementById('guide-action').click()")
-        browser.watch(seconds)
+    browser.click("guide-action")
+    browser.watch_until_text("guide-title", "took over")
+    browser.watch(AFTER_ELECTION)
+
+    browser.click("guide-action")
+    browser.watch_until_text("guide-title", "Dropped")
+    browser.watch(AFTER_VERDICT)
+
+    # With the clients paused, all three nodes end on the same value.
+    browser.click("pause-clients")
+    browser.watch(AFTER_CLIENTS_STOP)
+    browser.watch_until("document.getElementById('losses').classList.contains('good')")
     browser.call("Page.stopScreencast")
 
     guide = browser.evaluate("document.getElementById('guide').getBoundingClientRect().toJSON()")
-    bottom = browser.evaluate("document.getElementById('cluster').getBoundingClientRect().bottom")
+    losses = browser.evaluate("document.getElementById('losses').getBoundingClientRect().toJSON()")
+    bottom = losses["bottom"] + MARGIN_BELOW_LOSSES
     return ":".join(str(round(pixels)) for pixels in
                     [guide["width"], bottom - guide["top"], guide["left"], guide["top"]])
 
@@ -157,7 +183,8 @@ def encode(frames, crop, folder, output):
     filters = (f"crop={crop},fps={FRAMES_PER_SECOND},split[a][b];[a]palettegen[palette];"
                "[b][palette]paletteuse=dither=none:diff_mode=rectangle")
     subprocess.run(["ffmpeg", "-loglevel", "error", "-y", "-f", "concat", "-i", folder / "playlist",
-                    "-filter_complex", filters, output], check=True)
+                    "-filter_complex", filters, "-final_delay", str(100 * LAST_FRAME), output],
+                   check=True)
 
 
 def main():
