@@ -258,9 +258,9 @@ fn a_state_transfer_invalidates_a_read_that_a_write_has_confirmed() {
     write(&leader, b"k", &mut batch);
     prepare_linearizable_read(&mut batch).expect("the node is the leader");
     commit_all(&leader, &mut link);
-    leader.consensus.applier.apply_entries_if_needed();
 
-    let next_term = leader.consensus.driver.inspect_replica(Replica::term) + 1;
+    depose(&leader);
+    let next_term = leader.consensus.driver.inspect_replica(Replica::term);
     leader.begin_transfer(next_term).expect("accepted");
     leader.request(leader_of(next_term), PeerRequest::Merge(Vec::new())).expect("accepted");
 
