@@ -79,6 +79,8 @@ function currentLog(node) {
 
   for (const { raft: other } of otherNodes(node.port).filter(candidate => candidate.raft)) {
     const lastIndex = lastIndexOfTerm(other, log.term);
+    const newer = other.entries.filter(entry => entry.term === log.term && entry.index > log.last_index);
+    log.entries = [...log.entries, ...newer];
     log.last_index = Math.max(log.last_index, lastIndex);
 
     // A leader that is cut off does not know what its successor has committed.

@@ -152,8 +152,9 @@ function describeLastSeen(node) {
  * Returns a Raft node's copy of the counter: what its last committed write has stored. A node describes
  * only its latest entries, so if none of them tells, this is `undefined`.
  */
-function findCommittedCount({ raft }) {
-  const committed = raft?.entries.filter(entry => entry.index <= raft.commit_index) ?? [];
+function findCommittedCount(node) {
+  const log = currentLog(node);
+  const committed = log.entries?.filter(entry => entry.index <= log.commit_index) ?? [];
   const write = committed.findLast(entry => entry.key === cluster.counter.key);
   if (write !== undefined) {
     return write.value ?? "0";

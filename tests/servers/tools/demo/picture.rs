@@ -74,6 +74,31 @@ fn in_eventual_mode_writes_travel_both_ways_until_the_link_is_cut() {
     });
 }
 
+/// The nodes are polled at different moments. This makes the leader's report the older one.
+#[test]
+#[ignore = "drives a browser"]
+fn the_leaders_counter_is_not_behind_that_of_a_follower() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    wait_for_more_increments_on_the_page(&browser);
+    demo.post("/clients/pause");
+    wait_until("no write is under way", || demo.counter("waiting") == 0);
+    for port in demo.ports {
+        wait_for_stored_count(&browser, &demo, port);
+    }
+
+    let counts = browser.run(
+        "const { raft } = findLeader();
+         raft.entries.pop();
+         raft.last_index -= 1;
+         raft.commit_index = raft.last_index;
+         render();
+         return [...document.querySelectorAll('.count b')].map(count => count.textContent);",
+    );
+
+    assert_eq!(counts[0], counts[1]);
+    assert_eq!(counts[0], counts[2]);
+}
+
 #[track_caller]
 fn wait_for_mark(browser: &Browser, from: u16, to: u16, kind: &str) {
     let selector = format!(".mark.{kind}[data-from='{from}']");
