@@ -3,37 +3,31 @@
 // It lists only the labs that have given their answer. The viewer may have skipped the others, and can
 // still go back to them.
 
+const NEXT_LESSON = "Next lesson: src/book/first.md, the first of the small stores that lead up to Raft.";
+
 const RAFT_ENDING = {
-  suggestion: "Try this: kill both followers. Will the last node's term keep rising?",
-  button: "Kill both followers",
-  findAction: leader => leader && (() => killFollowers(leader)),
-  nextLesson: "Next lesson: build Raft yourself, with src/book/third.md.",
+  suggestion: "Try this: cut one of the leader's links. Will the follower at its other end take over?",
+  button: "Cut one link",
+  findAction: leader => leader && (() => actOnLink(leader.port, otherNodes(leader.port)[0].port, "cut")),
 };
 
 const EVENTUAL_ENDING = {
   suggestion: "Try this: cut a single link. Are writes lost although no node is cut off?",
   button: "Cut one link",
   findAction: () => () => actOnLink(cluster.nodes[0].port, cluster.nodes[1].port, "cut"),
-  nextLesson: "Next lesson: build this store yourself, with src/book/second.md.",
 };
 
 function summaryView(answeredLabs) {
-  const { suggestion, button, findAction, nextLesson } = isRaftMode() ? RAFT_ENDING : EVENTUAL_ENDING;
+  const { suggestion, button, findAction } = isRaftMode() ? RAFT_ENDING : EVENTUAL_ENDING;
   const labs = availableLabs().filter(lab => answeredLabs.has(lab));
 
   return {
     label: "Summary",
     title: "What you have seen",
     points: labs.map(lab => lab.lesson()),
-    text: nextLesson,
+    text: NEXT_LESSON,
     question: suggestion,
     button,
     action: findAction(findWorkingLeader()) ?? null,
   };
-}
-
-function killFollowers(leader) {
-  for (const follower of otherNodes(leader.port)) {
-    actOnNode(follower.port, "kill");
-  }
 }

@@ -229,15 +229,15 @@ fn check_verdict_for_a_surviving_entry(browser: &Browser) {
 
 fn check_end_of_labs(browser: &Browser) {
     press_guide_button(browser, "See the summary");
-    wait_for_part(browser, "#guide-text", "src/book/third.md");
+    wait_for_part(browser, "#guide-text", "src/book/first.md");
     assert_eq!(browser.eval("byId('guide-points').children.length"), 1, "one lab was done");
 
     // The lab's election has nothing to do with this fault.
-    press_guide_button(browser, "Kill both followers");
-    wait_for_part(browser, "#guide-title", "No majority");
+    press_guide_button(browser, "Cut one link");
+    wait_for_part(browser, "#guide-text", "still hears the leader");
     assert_eq!(browser.eval("byId('open-replay').hidden"), true);
 
-    press_guide_button(browser, "Repair everything");
+    press_guide_button(browser, "Heal the link");
     press_guide_button(browser, "Back to the summary");
     browser.wait_for_text("#guide-label", "Summary");
 }
