@@ -110,8 +110,8 @@ function findElectionTime({ port, injections }) {
   const durationUs = electionDurationUs(lastElection);
   return {
     answer: TIMING_GUESSES[durationUs < HALF_A_SECOND_US ? 0 : 1],
-    reason: `It took ${formatDuration(durationUs)}. ${describeDelay(lastElection)} Its log has every `
-      + "committed entry, because no node votes for a log that is behind its own.",
+    reason: `It took ${formatDuration(durationUs)} to get a new leader. ${describeDelay(lastElection)} Its `
+      + "log has every committed entry, because no node votes for a log that is behind its own.",
   };
 }
 

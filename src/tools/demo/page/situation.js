@@ -148,16 +148,17 @@ function describeOutsider(node, partner) {
     return describeRunningTimer(node);
   }
 
+  const request = raft.role === "pre-candidate" ? "asks whether it could win an election" : "asks for votes";
   if (isCut(port, partner.port)) {
-    return `${port} asks for votes, but reaches nobody. So ${port} stays in term ${raft.term}.`;
+    return `${port} ${request}, but reaches nobody. So ${port} stays in term ${raft.term}.`;
   }
 
   // If the two are in different terms, the request or its reply is about to change that.
   if (raft.role === "pre-candidate" && raft.term === partner.raft.term) {
-    return `${port} asks for votes, but ${partner.port} still hears the leader. So ${port} stays in term `
+    return `${port} ${request}, but ${partner.port} still hears the leader. So ${port} stays in term `
       + `${raft.term}.`;
   }
-  return `${port} asks for votes.`;
+  return `${port} ${request}.`;
 }
 
 /** A leader that is deposed by a newer term steps down too. But it has never led the term that it is in. */
@@ -215,16 +216,29 @@ function explainRecovery(leader) {
   }
 
   const title = `All nodes follow ${leader.port} in term ${leader.raft.term}`;
+  const deposal = describeRecentDeposal();
   const truncation = findRecentTruncation();
   if (truncation !== undefined) {
-    return { title, text: explainTruncation(truncation) };
+    return { title, text: `${deposal} ${explainTruncation(truncation)}`.trim() };
   }
 
   const text = faultEvents().length === 0
     ? "Nothing is broken. Kill, pause or cut off any node, and this panel explains what happens."
     : "Both followers have caught up. A node that returns learns the current term, follows its leader, and "
       + "gets the entries that it has missed.";
-  return { title, text };
+  return { title, text: `${deposal} ${text}`.trim() };
+}
+
+/** Says which leader a higher term has made step down since the last fault began, or returns "". */
+function describeRecentDeposal() {
+  const sinceUs = findLastInjection()?.at_us ?? Infinity;
+  const deposal = events.findLast(event => {
+    return event.previous_role === "leader" && event.term > event.previous_term && event.at_us > sinceUs;
+  });
+  if (deposal === undefined) {
+    return "";
+  }
+  return `${deposal.port} acted as the leader until it learned of term ${deposal.term}, and stepped down.`;
 }
 
 /** The leader's log may have been shorter, so only the first of the entries is known to have differed. */

@@ -92,7 +92,7 @@ fn an_election_that_had_to_wait_for_a_majority_says_so() {
     wait_for_part(
         &browser,
         "#guide-text",
-        &format!("{follower} asks for votes, but reaches nobody"),
+        &format!("{follower} asks whether it could win an election, but reaches nobody"),
     );
     browser.click(&format!("[aria-label='Kill {leader}']"));
     wait_for_part(&browser, "#guide-title", "No majority for");

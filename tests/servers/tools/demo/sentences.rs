@@ -235,45 +235,57 @@ impl<'a> Facts<'a> {
         let mut indexes = second..=*numbers.last()?;
         let is_leader = node.role() == "leader";
         let is_campaigning = node.role().ends_with("candidate");
+        let is_pre_candidate = node.role() == "pre-candidate";
 
-        let is_true =
-            match pattern.replace("#N to #N", "#N").replace(" are com", " is com").as_str() {
-                "N and N are a majority, so writes are still committed" => {
-                    is_leader && self.hears_leader(second as u16)
-                }
-                "N still gets heartbeats, so it has no reason to start an election" => {
-                    self.hears_leader(port)
-                }
-                "Followers talk only to their leader, and N reaches both" => {
-                    let others =
-                        self.nodes.keys().filter(|other| self.model.can_talk(port, **other));
-                    is_leader && others.count() == 2
-                }
-                "N has not noticed yet, and still acts as the leader" => is_leader,
-                "N still believes that it leads term N" => is_leader && node.term() == second,
-                "N got no more answers, and has stepped down in term N" => {
-                    !is_leader && node.term() == second && node.has_won_term(second)
-                }
-                "N hears no heartbeats, so its election timer is running out" => {
-                    node.role() == "follower" && !self.hears_leader(port)
-                }
-                "N asks for votes" => is_campaigning,
-                "N asks for votes, but reaches nobody" => {
-                    is_campaigning && !self.reaches_anyone(port)
-                }
-                "N asks for votes, but N still hears the leader" => {
-                    is_campaigning && self.hears_leader(second as u16)
-                }
-                "So N stays in term N" => node.term() == second,
-                "N has not heard that #N is committed" => indexes
-                    .all(|index| index > node.commit_index() && self.is_committed(node, index)),
-                "Without a majority, N cannot commit #N" => indexes
-                    .all(|index| node.term_at(index).is_some() && !self.is_committed(node, index)),
-                "N dropped #N, because the leader has a different entry at #N" => {
-                    node.events.iter().any(|event| event["first"] == second)
-                }
-                _ => return None,
-            };
+        let is_true = match pattern
+            .replace("#N to #N", "#N")
+            .replace(" are com", " is com")
+            .as_str()
+        {
+            "N and N are a majority, so writes are still committed" => {
+                is_leader && self.hears_leader(second as u16)
+            }
+            "N still gets heartbeats, so it has no reason to start an election" => {
+                self.hears_leader(port)
+            }
+            "Followers talk only to their leader, and N reaches both" => {
+                let others = self.nodes.keys().filter(|other| self.model.can_talk(port, **other));
+                is_leader && others.count() == 2
+            }
+            "N has not noticed yet, and still acts as the leader" => is_leader,
+            "N still believes that it leads term N" => is_leader && node.term() == second,
+            "N got no more answers, and has stepped down in term N" => {
+                !is_leader && node.term() == second && node.has_won_term(second)
+            }
+            "N acted as the leader until it learned of term N, and stepped down" => {
+                node.events.iter().any(|event| {
+                    let is_new_term = event["term"] == second && event["previous_term"] != second;
+                    is_new_term && event["previous_role"] == "leader"
+                })
+            }
+            "N hears no heartbeats, so its election timer is running out" => {
+                node.role() == "follower" && !self.hears_leader(port)
+            }
+            "N asks for votes" => is_campaigning,
+            "N asks for votes, but reaches nobody" => is_campaigning && !self.reaches_anyone(port),
+            "N asks whether it could win an election" => is_pre_candidate,
+            "N asks whether it could win an election, but reaches nobody" => {
+                is_pre_candidate && !self.reaches_anyone(port)
+            }
+            "N asks whether it could win an election, but N still hears the leader" => {
+                is_pre_candidate && self.hears_leader(second as u16)
+            }
+            "So N stays in term N" => node.term() == second,
+            "N has not heard that #N is committed" => {
+                indexes.all(|index| index > node.commit_index() && self.is_committed(node, index))
+            }
+            "Without a majority, N cannot commit #N" => indexes
+                .all(|index| node.term_at(index).is_some() && !self.is_committed(node, index)),
+            "N dropped #N, because the leader has a different entry at #N" => {
+                node.events.iter().any(|event| event["first"] == second)
+            }
+            _ => return None,
+        };
         Some(is_true)
     }
 }
