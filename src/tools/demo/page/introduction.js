@@ -19,14 +19,14 @@ const INTRODUCTION = [
   {
     title: "One node leads",
     text: leader => `${leader.port} is the leader, and it alone decides the order of the writes. `
-      + "The other two are followers, which copy its decisions.",
+      + "The other two are followers, which copy its decisions. A follower that is asked to write passes "
+      + "the request on to the leader.",
     reveals: ["roles"],
   },
   {
     title: "A write goes into the log",
-    text: () => "Each node keeps the writes in a numbered list, its log, which is shown here from "
-      + `${formatIndex(introduction.firstIndex)} on. A program that sends writes is a client. As the client, `
-      + "you ask the leader to add 1 to the counter. That is fast, so the page replays it slowly.",
+    text: () => `Each node keeps the writes as numbered entries in its log. ${describeHiddenEntries()} You `
+      + "are the client: ask the leader to add 1 to the counter. That is fast, so the page replays it slowly.",
     reveals: ["logs", "writes"],
     sendsWrite: true,
   },
@@ -40,26 +40,37 @@ const INTRODUCTION = [
   {
     title: "Silence starts an election",
     text: () => "The leader keeps sending heartbeats, and each one refills a follower's election timer. If "
-      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new leader.",
+      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new leader. "
+      + "The first lab shows this.",
     reveals: ["timers", "heartbeats"],
   },
   {
     title: "Each election begins a term",
-    text: leader => `A term is a numbered period with at most one leader. This is term ${leader.raft.term}, `
-      + "and each entry carries the term in which it was written. A leader that learns of a higher term "
-      + "steps down.",
+    text: leader => `A term is a numbered period with at most one leader. Term 1 set up the cluster, and `
+      + `this is term ${leader.raft.term}. Each entry carries the term in which it was written. A leader that `
+      + "learns of a higher term steps down.",
     reveals: ["terms"],
   },
   {
     title: "Now break it",
     text: () => "Raft promises that no acknowledged write is ever lost. Start some clients, which together "
-      + "send five writes a second to the nodes in turn, and test that promise in four labs.",
+      + "send five writes a second to the nodes in turn, and test that promise in four labs. A node shows "
+      + "each write as a dot, which turns green once acknowledged.",
     reveals: ["audit"],
   },
 ];
 
 /** The parts of the page that appear only after the introduction. */
 const PARTS_AFTER_INTRODUCTION = ["controls"];
+
+/** The entries before this one list the nodes, and begin the first leader's term. */
+const FIRST_WRITE_INDEX = 3;
+
+function describeHiddenEntries() {
+  const { firstIndex } = introduction;
+  const purpose = firstIndex <= FIRST_WRITE_INDEX ? "set up the cluster, and " : "";
+  return `Those before ${formatIndex(firstIndex)} ${purpose}are hidden.`;
+}
 
 /** Returns the parts of the page that the steps up to `stepIndex` have not revealed yet. */
 function partsHiddenAt(stepIndex) {

@@ -166,6 +166,7 @@ function updateCell(cell, { index, label: ownLabel }, log, earlierLog) {
 
   const state = isCommitted ? "committed" : "not committed";
   cell.className = `entry ${termClass(term)} ${isCommitted ? "committed" : ""}`;
+  cell.classList.toggle("jump", ownLabel === undefined && skipsValues(log, index));
   cell.dataset.kind = ownLabel === undefined ? entry?.kind ?? "" : "";
   cell.title = `Entry ${index}, term ${term}, ${state}${describeContents(entry)}`;
   setEntryLabel(label, ownLabel ?? describeEntry(entry));
@@ -177,6 +178,13 @@ function updateCell(cell, { index, label: ownLabel }, log, earlierLog) {
   setText(dropped.children[1], `term ${earlierTerm}`);
   dropped.title = `Dropped: entry ${index} of term ${earlierTerm}`;
   setEntryLabel(dropped.firstChild, describeEntry(knownEntries.get(`${index}/${earlierTerm}`)));
+}
+
+/** Whether an entry raises the counter by more than 1. The write before it may be behind a no-op. */
+function skipsValues(log, index) {
+  const entryAt = position => knownEntries.get(`${position}/${termAt(log, position)}`);
+  const previous = entryAt(index - 1)?.kind === "no-op" ? entryAt(index - 2) : entryAt(index - 1);
+  return Number(entryAt(index)?.value) - Number(previous?.value) > 1;
 }
 
 function describeEntry(entry) {
