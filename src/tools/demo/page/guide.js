@@ -6,7 +6,8 @@
 // viewer's next action.
 //
 // Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `points`, `question`,
-// `guesses`, `grade` and `offersReplay`. A button whose action is null is shown as unavailable.
+// `guesses`, `hidesSeconds`, `grade` and `offersReplay`. A button whose action is null is shown as
+// unavailable.
 
 /**
  * The introduction as `{ stepIndex, firstIndex, hasWritten }`, or null. It shows the logs from `firstIndex`
@@ -169,6 +170,7 @@ function renderGuide() {
   setText(byId("guide-text"), view.text);
   setText(byId("question"), view.question ?? "");
   byId("guide").dataset.grade = view.grade ?? "";
+  document.body.classList.toggle("without-seconds", view.hidesSeconds === true);
 
   // During a fault, the numbers in the text change too often for a screen reader to announce them.
   const isChanging = hasFaults() && view.grade === undefined;
@@ -301,6 +303,7 @@ function questionView() {
     text: lab.setup(port),
     question: lab.question,
     guesses: lab.guesses,
+    hidesSeconds: lab.hidesSeconds,
     button: lab.button(port),
     action: injectFault,
   };
@@ -351,6 +354,9 @@ function chooseNextAction() {
 
   const { lab, verdict } = labRun;
   const nextLab = labs[labs.indexOf(lab) + 1];
+  if (verdict === null && isRecoveringFromLab()) {
+    return { offersReplay, button: "Waiting for the answer", action: null };
+  }
   if (verdict === null) {
     return { offersReplay, button: "Repeat this lab", action: () => openLab(lab) };
   }
@@ -367,6 +373,15 @@ function isLabWaiting() {
   }
   const isUntouched = faultEvents().at(-1) === labRun.trial.injections.at(-1);
   return isUntouched && !labRun.lab.isReadyForRepair?.(labRun.trial);
+}
+
+/** Whether a node is still catching up after the lab's fault, which may yet show the answer. */
+function isRecoveringFromLab() {
+  if (!isRaftMode() || labRun.trial === null) {
+    return false;
+  }
+  const leader = findWorkingLeader();
+  return leader === undefined || otherNodes(leader.port).some(node => !hasCaughtUp(node, leader));
 }
 
 function initGuide() {

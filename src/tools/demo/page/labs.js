@@ -4,6 +4,7 @@
 //
 // - `fault`, which is "kill", "pause" or "cut", and `targetsLeader`, whether it strikes the leader.
 // - `setup(port)`, `question` and `guesses`, and `button(port)`, the label of the button for the fault.
+// - `hidesSeconds`, if the numbers of the election timers would answer its question.
 // - `findAnswer(trial)`, which returns `{ answer, reason }` once the cluster has shown which guess is right.
 //   If another guess is right in part, the result also has `exception: { answer, subject }`.
 // - `observe(trial)`, if it must remember something that the cluster shows only during the fault.
@@ -28,6 +29,7 @@ const LABS = [
       + "a machine that hangs.",
     question: TIMING_QUESTION,
     guesses: TIMING_GUESSES,
+    hidesSeconds: true,
     button: () => "Pause the leader",
     lesson: () => "A leader that hangs is replaced once an election timer runs out.",
     findAnswer: findElectionTime,

@@ -9,7 +9,7 @@
 
 /** A step is shown for long enough to read its sentence. */
 const STEP_BASE_MS = 600;
-const STEP_MS_PER_CHARACTER = 25;
+const STEP_MS_PER_CHARACTER = 45;
 
 /** A step that repeats an earlier one for another node needs only the time to watch it. */
 const REPEATED_STEP_MS = 1100;
@@ -154,7 +154,9 @@ function renderReplay() {
   // The way out becomes the main button only when there is nothing more to see.
   const isFinished = isAtEnd && !recording.isGrowing;
   byId("step-forward").classList.toggle("primary", !isFinished);
+  byId("step-forward").setAttribute("aria-disabled", isFinished);
   byId("close-replay").classList.toggle("primary", isFinished);
+  setText(byId("close-replay"), introduction === null ? "Back to the present" : "Continue");
 
   // A screen reader should read the steps that the user asks for, but not talk over the rest of the page.
   byId("sentence").setAttribute("aria-live", isPlaying ? "off" : "polite");
