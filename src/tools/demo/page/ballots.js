@@ -48,7 +48,7 @@ function findLastReportedEntry(port, fault, atUs) {
   const earlier = clusterBeforeFault.get(fault);
   const node = earlier?.nodes.find(candidate => candidate.port === port);
   if (!node?.raft) {
-    return { log: EMPTY_LOG, progress: "not recorded" };
+    return { log: EMPTY_LOG, progress: "log unknown" };
   }
 
   const { last_index: index, commit_index: commitIndex } = node.raft;

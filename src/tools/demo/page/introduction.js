@@ -19,14 +19,15 @@ const INTRODUCTION = [
   {
     title: "One node leads",
     text: leader => `${leader.port} is the leader, and it alone decides the order of the writes. `
-      + "The other two are followers, which copy its decisions. A follower that is asked to write passes "
-      + "the request on to the leader.",
+      + "The other two are followers, which copy its decisions. A follower that is asked to write "
+      + "passes the request on to the leader.",
     reveals: ["roles"],
   },
   {
     title: "A write goes into the log",
     text: () => `Each node keeps the writes as numbered entries in its log. ${describeHiddenEntries()} You `
-      + "are the client: ask the leader to add 1 to the counter. That is fast, so the page replays it slowly.",
+      + "are the client: ask the leader to add 1 to the counter. That is fast, so the page replays it "
+      + "slowly.",
     reveals: ["logs", "writes"],
     sendsWrite: true,
   },
@@ -40,8 +41,8 @@ const INTRODUCTION = [
   {
     title: "Silence starts an election",
     text: () => "The leader keeps sending heartbeats, and each one refills a follower's election timer. If "
-      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new leader. "
-      + "The first lab shows this.",
+      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new "
+      + "leader. The first lab shows this.",
     reveals: ["timers", "heartbeats"],
   },
   {
@@ -54,8 +55,8 @@ const INTRODUCTION = [
   {
     title: "Now break it",
     text: () => "Raft promises that no acknowledged write is ever lost. Start some clients, which together "
-      + "send five writes a second to the nodes in turn, and test that promise in four labs. A node shows "
-      + "each write as a dot, which turns green once acknowledged.",
+      + "send five writes a second to the nodes in turn, and test that promise in four labs. There, "
+      + "each write is a dot on its node, green once acknowledged.",
     reveals: ["audit"],
   },
 ];
@@ -69,7 +70,7 @@ const FIRST_WRITE_INDEX = 3;
 function describeHiddenEntries() {
   const { firstIndex } = introduction;
   const purpose = firstIndex <= FIRST_WRITE_INDEX ? "set up the cluster, and " : "";
-  return `Those before ${formatIndex(firstIndex)} ${purpose}are hidden.`;
+  return `The entries before ${formatIndex(firstIndex)} ${purpose}are hidden.`;
 }
 
 /** Returns the parts of the page that the steps up to `stepIndex` have not revealed yet. */

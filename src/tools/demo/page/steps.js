@@ -256,8 +256,8 @@ function describeCampaignStart(event) {
   if (silenceUs === null) {
     return `${port} knows of no leader, so it begins a pre-vote. Its term changes only if it wins that.`;
   }
-  return `${port} has heard from no leader for ${formatDuration(silenceUs)}. Its election timer has run out, `
-    + "so it asks whether it could win an election. That is called a pre-vote.";
+  return `${port} got its leader's last message ${formatDuration(silenceUs)} ago. Its election timer has run `
+    + "out, so it asks whether it could win an election. That is called a pre-vote.";
 }
 
 function describeAction(event) {

@@ -38,7 +38,7 @@ fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
     browser.click("#close-replay");
     browser.wait_until("document.querySelectorAll('.entry.committed').length === 3");
     browser.wait_until(&format!("{LEGEND}.length === 2"));
-    assert_eq!(browser.eval(LEGEND), json!(["=\nthe counter's new value", "committed"]));
+    assert_eq!(browser.eval(LEGEND), json!(["=N\nthe counter's new value", "committed"]));
 
     for step in 4..7 {
         expect_step(&browser, step);
