@@ -202,6 +202,11 @@ function renderGuide() {
 function findSubjectToOffer() {
   // The introduction and a lab offer only what has happened in them.
   const subject = findLatestSubject(introduction === null && labRun === null ? 0 : openedAtUs);
+
+  // While the cluster has no leader, the viewer would take the last election for the coming one.
+  if (subject?.election !== undefined && findWorkingLeader() === undefined) {
+    return null;
+  }
   if (subject === null || !hasFaults()) {
     return subject;
   }

@@ -36,6 +36,12 @@ function selectAftermath(relevant, victory) {
   const selected = [];
 
   for (const event of relevant.filter(candidate => candidate.at_us > victory.at_us)) {
+    // The next fault or the next term begins another story.
+    const isOfNextTerm = event.kind === "role" && event.term > victory.term;
+    if (isOfNextTerm || INJECTION_KINDS.includes(event.kind)) {
+      break;
+    }
+
     const peerPort = event.peer_port ?? portOfId(event.peer);
     const isPending = pendingPorts.has(event.port) || pendingPorts.has(peerPort);
 

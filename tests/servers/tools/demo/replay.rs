@@ -153,6 +153,25 @@ fn an_election_shows_the_timer_the_last_entries_and_the_votes_that_were_recorded
     assert_eq!(shown(winner, ".entry small"), format!("term {term}"));
 }
 
+/// The old leader is still down when the next fault strikes, so it never joins the first election.
+#[test]
+#[ignore = "drives a browser"]
+fn the_replay_of_an_election_does_not_run_on_into_the_next() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    let old_leader = demo.leader();
+    demo.post(&format!("/nodes/{old_leader}/kill"));
+    wait_for_part(&browser, "#guide-title", "took over");
+    browser.run("window.first = lastElection");
+
+    demo.post(&format!("/nodes/{}/kill", browser.eval("first.victory.port")));
+    demo.post(&format!("/nodes/{old_leader}/restart"));
+    browser.wait_until("lastElection.victory.term > first.victory.term");
+
+    let later_steps = "electionSteps(first)
+        .filter(step => step.event.term > first.victory.term).map(step => step.label)";
+    assert_eq!(browser.eval(later_steps), json!([]));
+}
+
 /// The clients of the node that is cut off wait for seconds, and the single write waits for them.
 #[test]
 #[ignore = "drives a browser"]
