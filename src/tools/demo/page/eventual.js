@@ -86,6 +86,7 @@ function explainLosses(start, lostCount) {
 
   const { port, old_count: oldCount, new_count: newCount, writer_port: writer } = largest;
   const example = `For example, the ${newCount} that ${writer} stored was `
-    + `${formatDuration(largest.later_by_us)} newer than the ${oldCount} on ${port}, and replaced it.`;
+    + `${formatDuration(largest.later_by_us)} newer than the ${oldCount} on ${port}, and replaced it. It `
+    + `lacked ${formatCount(largest.dropped, "increment")} that the ${oldCount} included.`;
   return { title, text: `${rule} ${example}` };
 }

@@ -333,8 +333,20 @@ function verdictView() {
 
 function explanationView() {
   const { title, text } = isRaftMode() ? explainRaftCluster() : explainEventualCluster();
-  const label = introduction === null ? labRun?.lab.name ?? "Your own experiment" : "Introduction";
-  return { ...chooseNextAction(), label, title, text };
+  return { ...chooseNextAction(), label: chooseExplanationLabel(), title, text };
+}
+
+function chooseExplanationLabel() {
+  if (introduction !== null) {
+    return "Introduction";
+  }
+  if (labRun === null || (labRun.trial === null && injectionsSinceOpening().length > 0)) {
+    return "Your own experiment";
+  }
+
+  const { lab, trial, verdict } = labRun;
+  const hasEndedEarly = trial !== null && verdict === null && !hasFaults() && !isRecoveringFromLab();
+  return hasEndedEarly ? `${lab.name}: repaired before it showed the answer` : lab.name;
 }
 
 /** Returns the buttons that go with a verdict or an explanation. */

@@ -90,18 +90,25 @@ async function refresh() {
   try {
     await pollCluster();
   } catch {
-    document.body.classList.add("disconnected");
-    setText(byId("alert"), DISCONNECTED_MESSAGE);
+    showConnection(false);
     return false;
   }
 
   if (document.body.classList.contains("disconnected")) {
-    document.body.classList.remove("disconnected");
-    setText(byId("alert"), "");
+    showConnection(true);
   }
   update();
   render();
   return true;
+}
+
+/** Without the supervisor, the page keeps its last picture, which is not live and has no working button. */
+function showConnection(isConnected) {
+  document.body.classList.toggle("disconnected", !isConnected);
+  document.querySelector("main").inert = !isConnected;
+  setText(byId("time").firstElementChild, isConnected ? "Live" : "As last seen");
+  setText(byId("load"), "");
+  setText(byId("alert"), isConnected ? "" : DISCONNECTED_MESSAGE);
 }
 
 async function main() {

@@ -224,8 +224,8 @@ function explainRecovery(leader) {
 
   const text = faultEvents().length === 0
     ? "Nothing is broken. Kill, pause or cut off any node, and this panel explains what happens."
-    : "Both followers have caught up. A node that returns learns the current term, follows its leader, and "
-      + "gets the entries that it has missed.";
+    : "Both followers have caught up. A node that has fallen behind learns the current term, follows its "
+      + "leader, and gets the entries that it has missed.";
   return { title, text: `${deposal} ${text}`.trim() };
 }
 

@@ -25,7 +25,7 @@ const TIME_BUDGET: Duration = Duration::from_secs(15);
 
 /// How the sentences begin that state a rule of Raft, which holds in every state.
 const RULES: [&str; 6] = [
-    "A node that returns learns the current term",
+    "A node that has fallen behind learns the current term",
     "Kill, pause or cut off any node",
     "N will get what it has missed once",
     "No write can be committed until a majority follows",
