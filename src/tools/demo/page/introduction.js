@@ -48,8 +48,8 @@ const INTRODUCTION = [
   {
     title: "Each election begins a term",
     text: leader => `A term is a numbered period with at most one leader. Term 1 set up the cluster, and `
-      + `this is term ${leader.raft.term}. Each entry carries the term in which it was written. A leader that `
-      + "learns of a higher term steps down.",
+      + `this is term ${leader.raft.term}. Each entry carries the term in which it was written. A leader `
+      + "that learns of a higher term steps down.",
     reveals: ["terms"],
   },
   {
