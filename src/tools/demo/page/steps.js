@@ -165,8 +165,8 @@ function describeReply({ rpc, reply, term, reply_term: replyTerm, index, entries
   }
   if (reply === "denied") {
     const sentence = rpc === "pre-vote"
-      ? `${from} would not. A node says no while it has a working leader, a newer term or a more `
-        + "up-to-date log."
+      ? `${from} would not. A node says no if it believes that it leads, still hears a leader, or has a `
+        + "newer term or a more up-to-date log."
       : `${from} refuses. A node votes once per term, and never for a log that is behind its own.`;
     return { label: "no", sentence };
   }
