@@ -52,7 +52,7 @@ function renderClientButtons() {
   setButtonAction(byId("send-write"), target && (() => sendOneWrite(target.port)));
 }
 
-/** Says why the counter is higher than the number of acknowledged writes, or returns "". */
+/** Says how many writes with an unknown outcome the counter includes, or returns "". */
 function describeSurplus({ stored_unknown: count = 0 }) {
   if (count === 0) {
     return "";

@@ -255,7 +255,7 @@ function introductionView(leader) {
   const { stepIndex } = introduction;
   const { title, text, sendsWrite, offersReplay } = INTRODUCTION[stepIndex];
   const label = `Introduction, ${stepIndex + 1} of ${INTRODUCTION.length}`;
-  const view = { label, title, text: text(leader), offersReplay };
+  const view = { label, title, text: text(leader), offersReplay, hidesSeconds: true };
 
   if (sendsWrite && !introduction.hasWritten) {
     return { ...view, button: "Send one write", action: () => sendOneWrite(leader.port) };

@@ -25,9 +25,11 @@ const INTRODUCTION = [
   },
   {
     title: "A write goes into the log",
-    text: () => `Each node keeps the writes as numbered entries in its log. ${describeHiddenEntries()} You `
-      + "are the client: ask the leader to add 1 to the counter. That is fast, so the page replays it "
-      + "slowly.",
+    text: () => `Each node keeps the writes as numbered entries in its log. ${describeHiddenEntries()} `
+      + (introduction.hasWritten
+        ? "You were the client, and your write has added 1 to the counter."
+        : "You are the client: ask the leader to add 1 to the counter. That is fast, so the page "
+          + "replays it slowly."),
     reveals: ["logs", "writes"],
     sendsWrite: true,
   },

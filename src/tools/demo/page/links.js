@@ -3,7 +3,7 @@
 // The style sheet places the cards: in a triangle, or in rows when each has its log beside it. A link is
 // measured from the cards whenever it is drawn, so it fits either arrangement at any size.
 
-/** In rows, a link to a neighbour bends this far into the margin, and the outer link this far. */
+/** In rows, how far the inner and outer links bend into the margin, as a share of its width. */
 const INNER_BEND = 0.42;
 const OUTER_BEND = 0.76;
 

@@ -1,8 +1,7 @@
 // The logs of the nodes, one above the other, with each index in the same column. See also columns.js.
 //
 // An entry shows the value that it gives the counter, as "=42", and its term. Its index is above, as "#45".
-// After a fork, the new leader's no-op shifts its values against the old leader's. Where an entry of several
-// increments has made up for that, the terms still tell the two entries apart.
+// Two forked entries usually have different values, and always have different terms.
 
 /** A longer index does not fit above its column, and keeps only its last digits. */
 const INDEX_DIGITS_MAX = 5;

@@ -2,6 +2,7 @@
 //
 // The places are `#introduction-3`, `#lab-2`, `#summary` and `#explore`. The guide owns the state, and the
 // URL follows it. Only the browser's own navigation goes the other way.
+// A reload forgets which labs were answered, so it does not return to the summary.
 
 function currentPlace() {
   if (introduction !== null) {
