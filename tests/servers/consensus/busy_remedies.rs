@@ -5,8 +5,8 @@
 use super::remedies::{diverge_leader, rejoin_empty};
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, assert_has, export, find_forget_command, kvstore, put_keys,
-    query, remove_member, replication_field, replication_number, run, wait_for_reply, wait_until,
-    wait_until_not_ready, wait_until_ready, while_writing_to,
+    query, remove_member, replication_field, replication_number, run, wait_for_reply,
+    wait_for_text, wait_until, wait_until_not_ready, wait_until_ready, while_writing_to,
 };
 
 const REJOIN: &str = "an empty --data-dir and the --peer address of a member";
@@ -188,7 +188,9 @@ fn a_removal_is_refused_right_after_a_voter_that_it_needs_has_died_in_ci() {
 
     cluster[first].kill();
     cluster[second].kill();
-    assert_has(query(&cluster[leader], &forget_second), "--force-new-cluster");
+
+    // The leader may notice one death before the other, and then names only that node.
+    wait_for_text("--force-new-cluster", || query(&cluster[leader], &forget_second));
     assert_eq!(replication_number(&cluster[leader], "raft_voters"), 3);
 
     // Either of the two restores the majority.

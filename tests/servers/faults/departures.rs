@@ -216,9 +216,10 @@ impl Round {
             // A removal is refused while it would leave no majority that responds.
             let forget = format!("PEER FORGET localhost:{}", leaving.port);
             wait_until("the removal is accepted", || {
-                let reply = query(bystander, &forget);
-                assert!(reply == "OK" || reply.contains("reachable"), "{self:?}: {reply}");
-                reply == "OK"
+                // Behind large writes, the reply can take longer than the library's client waits.
+                let reply = bystander.connect().query(&forget);
+                assert!(reply == "+OK" || reply.contains("reachable"), "{self:?}: {reply}");
+                reply == "+OK"
             });
         }
 
