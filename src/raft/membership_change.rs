@@ -91,7 +91,13 @@ impl Replica {
     pub(crate) fn confirm_removal(&mut self, id: NodeId) -> Result<bool, String> {
         let change = MemberChange::Remove(id);
         let new_members = self.members().with_change(&change)?;
-        self.check_new_quorum_active(&change, &new_members)?;
+        if let Err(reason) = self.check_new_quorum_active(&change, &new_members) {
+            // This request is over. The next one must not count the replies to this one's round.
+            if let Role::Leader(state) = &mut self.role {
+                state.removal_checks.remove(&id);
+            }
+            return Err(reason);
+        }
 
         let Some(round) = self.removal_round(id) else {
             return Ok(false);
