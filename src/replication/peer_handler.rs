@@ -125,12 +125,16 @@ impl ReplicationManager {
 
         self.write_gate.update();
         if is_newly_removed {
-            warn!("{REMOVED}");
             self.cluster.inbound().close(|_| true);
         }
 
-        // The node must stay fenced even if it restarts while all its peers are offline.
-        self.storage.save()
+        // The node must stay fenced even if it restarts while all its peers are offline. The log
+        // line comes after the save, because it tells the operator to restart the node.
+        let saved = self.storage.save();
+        if is_newly_removed {
+            warn!("{REMOVED}");
+        }
+        saved
     }
 
     /// Remembers what a member's HELLO says about its data, and advances the hybrid clock.

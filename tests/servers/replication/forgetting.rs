@@ -11,7 +11,7 @@ use crate::common::{
     FAULT_INJECTION, NIL, Node, WAIT_TIMEOUT, assert_has, assert_ok, client, get, peer_row,
     put_keys, query, replicate, replication_field, replication_number, start_in_memory,
     start_linked, under_load, wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value,
-    wait_until, wait_until_not_ready,
+    wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 /// What a node says once it has learned of its own ban.
@@ -172,6 +172,8 @@ fn a_forgotten_node_does_not_resurrect_deleted_keys() {
 #[test]
 fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
     let [a, mut b] = start_linked([Node::memory(), Node::disk()]);
+    // A node that is removed during its bootstrap never ends it, and needs `export --stale`.
+    wait_until_ready(&b);
     assert_ok(&b, "PUT k v");
     forget(&a, &b);
     b.wait_for_log(REMOVED);
