@@ -150,7 +150,7 @@ impl Bootstrap {
         cluster: Arc<Cluster>,
         skew_guard: SkewGuard,
     ) -> Self {
-        let late_copy = LateCopy::new(seeds_file, &saved.list);
+        let late_copy = LateCopy::new(seeds_file);
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),
             is_catching_up: AtomicBool::new(false),

@@ -107,6 +107,89 @@ pub fn the_return_of_a_known_member_is_no_late_copy(cluster: &mut Cluster) {
     cluster.check_convergence();
 }
 
+/// B has given up on A, and restarts after its handshake with A, but before A's first batch.
+pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
+    start_with_data_and_crash(cluster);
+    cluster.add_node(Durable, &[A]);
+    cluster.run_for(12_000, 50);
+
+    cluster.add_firewall(A, B);
+    cluster.restart(A);
+    cluster.run_for(3_000, 50);
+    assert!(cluster.nodes[B].knows(cluster.nodes[A].id()));
+    cluster.crash(B);
+    cluster.restart(B);
+
+    cluster.heal_network();
+    interrupt_and_finish_copy(cluster, A, B);
+}
+
+/// C has given up on A and on B, which have never met. A crashes halfway through its copy, and then
+/// B sends its only key. That sync says nothing about the rest of A's data.
+pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
+    start_with_data_and_crash(cluster);
+    cluster.add_node(Durable, &[]);
+    cluster.put(B, KEYS[0]);
+    cluster.run_for(5_000, 50);
+    cluster.crash(B);
+    cluster.add_node(Durable, &[A, B]);
+    cluster.run_for(12_000, 50);
+
+    cluster.restart(A);
+    run_until_it_has_a_part(cluster, C);
+    cluster.crash(A);
+
+    cluster.restart(B);
+    cluster.run_for(8_000, 50);
+    assert!(has_value(&cluster.nodes[C].store, KEYS[0]), "B's key has not arrived");
+    assert!(!is_ready(cluster, C), "C is ready with a part");
+
+    finish_copy(cluster, A, C);
+}
+
+/// B has given up on its seed C. Then C starts empty, with the seed A. So A's cluster is the one
+/// that B was meant to join, and B learns of it from C.
+pub fn a_seed_may_introduce_the_cluster_from_which_it_copies(cluster: &mut Cluster) {
+    start_with_data_and_crash(cluster);
+    cluster.add_node(Durable, &[C]);
+    cluster.run_for(12_000, 50);
+
+    cluster.add_node(Durable, &[A]);
+    cluster.run_for(3_000, 50);
+    assert!(cluster.nodes[B].knows(cluster.nodes[C].id()));
+    assert!(is_ready(cluster, B), "B waits although no data has arrived");
+
+    // C gets no records from A, so it has none to pass on.
+    cluster.add_firewall(A, C);
+    cluster.restart(A);
+    cluster.run_until(120_000, 5, |cluster| cluster.nodes[B].knows(cluster.nodes[A].id()));
+    run_until_it_has_a_part(cluster, B);
+    cluster.crash(A);
+    cluster.run_for(8_000, 50);
+    assert!(!is_ready(cluster, B), "B is ready with a part");
+
+    cluster.heal_network();
+    finish_copy(cluster, A, B);
+}
+
+/// B has a seed that never answers, and has synced with A. After a restart, B only has to catch up,
+/// so it stops waiting when A crashes halfway.
+pub fn a_silent_seed_makes_no_node_wait_for_a_synced_member(cluster: &mut Cluster) {
+    cluster.start_full_mesh(&[Durable]);
+    cluster.put(A, KEYS[0]);
+    cluster.add_node(Durable, &[A, C]);
+    cluster.run_for(12_000, 50);
+
+    cluster.crash(B);
+    cluster.put_all_keys(A);
+    cluster.restart(B);
+    run_until_it_has_a_part(cluster, B);
+    cluster.crash(A);
+
+    cluster.run_until(20_000, 50, |cluster| is_ready(cluster, B));
+    assert!(is_ready(cluster, B), "B waits for A");
+}
+
 /// Starts A alone, writes all keys there, and kills it.
 fn start_with_data_and_crash(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[Durable]);
@@ -130,6 +213,11 @@ fn interrupt_and_finish_copy(cluster: &mut Cluster, source: NodeIndex, receiver:
     cluster.run_for(8_000, 50);
     assert!(!is_ready(cluster, receiver), "node {receiver} is ready after its restart");
 
+    finish_copy(cluster, source, receiver);
+}
+
+/// Restarts `source`, and checks that `receiver` becomes ready, with all the data.
+fn finish_copy(cluster: &mut Cluster, source: NodeIndex, receiver: NodeIndex) {
     cluster.restart(source);
     cluster.run_until(20_000, 5, |cluster| is_ready(cluster, receiver));
     assert!(is_ready(cluster, receiver), "node {receiver} never becomes ready");
