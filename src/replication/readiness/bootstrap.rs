@@ -60,7 +60,7 @@ use log::info;
 use super::initial_syncs::{CompletedSync, InitialSyncs};
 use super::late_copy::LateCopy;
 use crate::base::locks::lock;
-use crate::base::types::{NodeId, RunId};
+use crate::base::types::RunId;
 use crate::durability::seeds_file::SeedsFile;
 use crate::peers::identity::LinkId;
 use crate::peers::members::entry::Member;
@@ -150,7 +150,14 @@ impl Bootstrap {
         cluster: Arc<Cluster>,
         skew_guard: SkewGuard,
     ) -> Self {
-        let late_copy = LateCopy::new(seeds_file);
+        let mut late_copy = LateCopy::new(seeds_file);
+
+        // A node that has data skips the bootstrap. If it has never met a member, that data is only
+        // what its own clients wrote, perhaps during a bootstrap that a restart cut short.
+        if !saved.needs_bootstrap && saved.list.members.is_empty() {
+            late_copy.on_seeds_given_up();
+        }
+
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),
             is_catching_up: AtomicBool::new(false),
@@ -203,20 +210,29 @@ impl Bootstrap {
 
     /// Reopens the bootstrap if the records that `sender` is about to deliver begin a late copy.
     /// Returns whether they do.
-    pub(crate) fn check_for_late_copy(&self, sender: NodeId) -> bool {
+    pub(crate) fn check_for_late_copy(&self, sender: &Hello) -> bool {
+        let node_id = sender.node_id;
         let members = lock(self.cluster.members());
         let mut sources = lock(&self.sources);
         let late_copy = &mut sources.late_copy;
 
         // An ordinary bootstrap, which a restart can begin, already waits for the sender.
         let is_bootstrapping = self.is_needed() && !late_copy.is_arriving();
-        if is_bootstrapping || !late_copy.on_records(sender, &members) {
+        if is_bootstrapping || !late_copy.on_records(node_id, &members) {
             return false;
+        }
+
+        // Another source may finish first. As in any bootstrap, this node then goes on waiting for
+        // this one for as long as it stays connected.
+        if let Some(link_id) = members.link_for_node(node_id) {
+            sources.syncs.set_awaited(link_id, Some(sender.run_id));
         }
         drop(sources);
         drop(members);
 
-        info!("node {sender:016x} came late and has data; this node is not ready until it has all");
+        info!(
+            "node {node_id:016x} came late and has data; this node is not ready until it has all"
+        );
         self.update();
         true
     }
@@ -292,7 +308,6 @@ impl Bootstrap {
             late_copy.on_full_copy(members);
         } else if !unanswered.is_empty() {
             late_copy.on_seeds_given_up();
-            late_copy.update(members, syncs);
             info!(
                 "no node with data has answered at {} within {} s, so this node assumes that the \
                  cluster is new",
@@ -300,6 +315,7 @@ impl Bootstrap {
                 SEED_WAIT_MS / 1_000
             );
         }
+        late_copy.update(members, syncs);
         BootstrapState::Done
     }
 
@@ -461,7 +477,7 @@ fn has_pending_seed(members: &MemberList, uptime_ms: u64) -> bool {
 }
 
 /// Returns the seed addresses at which a node with data may have yet to respond.
-pub(super) fn pending_seeds(members: &MemberList) -> Vec<&str> {
+fn pending_seeds(members: &MemberList) -> Vec<&str> {
     let mut pending = Vec::new();
     for member in members.by_link.values() {
         let is_pending = match member {

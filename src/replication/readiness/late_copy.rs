@@ -4,33 +4,33 @@
 //! cluster is new, and serve. Then A returns with a million keys. While those arrive, B has an
 //! arbitrary part of them, just as during an ordinary [bootstrap](super::bootstrap). The rule is:
 //!
-//! 1. A node that has given up on a seed *expects a copy*, until it has synced with every seed and
-//!    every member.
-//! 2. Meanwhile, a member that sends data before its first complete sync is a *late source*, and
-//!    the node is not ready until that sync is complete.
+//! 1. A node that has given up on a seed *expects a copy*, until every seed has sent it a complete
+//!    sync.
+//! 2. If a member's first sync brings data meanwhile, that member is a *late source*, and the node
+//!    bootstraps after all: it is not ready until one late source has sent everything.
 //!
-//! `PEER FORGET` ends the wait for a seed or a member. Nothing else does: no timeout, no restart,
-//! and no other member's sync. C may pass A's records on to B, but C may have only a part as well.
+//! The source need not be the seed: it can be another member of A's cluster. C is no late source
+//! for B, although C passes A's records on, because C's first sync was complete long ago. Nor does
+//! another sync from C end the wait, because C may have only a part as well.
 //!
 //! [`LateCopy`] owns this state, and all of it is saved in the [`SeedsFile`]. Only the bootstrap
 //! calls it, under the lock `sources`.
 //!
 //! # Limitations
 //!
-//! B does not tell its peers that it is bootstrapping again. A may have given up on B too, and be
-//! waiting for B's writes. The sync of a bootstrapping node does not count, so A and B would wait
-//! for each other. The price is that a node which A has not reached can be ready with only the part
-//! that B has passed on.
+//! B does not tell its peers that it is bootstrapping again. Suppose it did, and A had given up on
+//! B too. The sync of a bootstrapping node does not count, so each would wait for the other. The
+//! price is that B's peers cannot know when B passes on only a part.
 //!
-//! B cannot tell a member of A's cluster from a node that joined B's own cluster while B was away.
-//! As long as A is silent, B takes either for a late source, which is the safe mistake.
+//! Until A has synced, B cannot tell a member of A's cluster from a node that joined B's own
+//! cluster while B was away. B takes either for a late source, which is the safe mistake.
 
 use std::collections::BTreeSet;
 
-use super::bootstrap::pending_seeds;
 use super::initial_syncs::InitialSyncs;
 use crate::base::types::NodeId;
 use crate::durability::seeds_file::SeedsFile;
+use crate::peers::members::entry::Member;
 use crate::peers::members::list::MemberList;
 use crate::replication::cluster::has_silent_seed;
 
@@ -38,7 +38,7 @@ use crate::replication::cluster::has_silent_seed;
 #[derive(Debug)]
 pub(super) struct LateCopy {
     is_expected: bool,
-    /// The members whose first sync is complete. Empty unless a copy is expected.
+    /// The members that have no first sync to come, because it is complete or would bring nothing.
     synced: BTreeSet<NodeId>,
     /// The members that have sent only a part of their first sync.
     late_sources: BTreeSet<NodeId>,
@@ -68,18 +68,17 @@ impl LateCopy {
         !self.late_sources.is_empty()
     }
 
-    /// Records that the bootstrap has ended without a copy, although some seeds have not answered.
+    /// Records that this node serves without a copy, although some seeds have not answered.
     pub(super) fn on_seeds_given_up(&mut self) {
         self.is_expected = true;
     }
 
-    /// Records that the bootstrap has ended with a full copy. That copy stands for the data of
-    /// every member that is known by now, but not for a seed at which no node is known.
+    /// Records that one member has sent a full copy, on time or late. All members have the same
+    /// data, so another copy can only come from a seed that is not known to be one of them.
     pub(super) fn on_full_copy(&mut self, members: &MemberList) {
-        if has_silent_seed(members) {
-            self.is_expected = true;
-            self.synced.extend(members.nodes().map(|node| node.id));
-        }
+        self.late_sources.clear();
+        self.synced.extend(members.nodes().map(|node| node.id));
+        self.is_expected = has_silent_seed(members);
     }
 
     /// Records that `sender` is about to deliver records. Returns whether that makes it a late
@@ -91,34 +90,39 @@ impl LateCopy {
 
     /// Ends the waits that are over. Call this after every handshake and every completed sync.
     pub(super) fn update(&mut self, members: &MemberList, syncs: &InitialSyncs) {
-        self.late_sources.retain(|id| is_member(*id, members) && !has_synced(*id, members, syncs));
+        self.late_sources.retain(|id| is_member(*id, members));
+        if self.late_sources.iter().any(|id| has_synced(*id, members, syncs)) {
+            self.on_full_copy(members);
+        }
+
+        self.is_expected = self.is_expected && has_unsynced_seed(members, syncs);
         if !self.is_expected {
+            self.synced.clear();
             return;
         }
 
         self.synced.retain(|id| is_member(*id, members));
         for node in members.nodes() {
-            // A node that joins empty has no old data, so its first sync has nothing to bring.
+            // A node that joins empty has no old data. If it could be a late source, its clients'
+            // first writes would make this node unready.
             if node.is_bootstrapping || has_synced(node.id, members, syncs) {
                 self.synced.insert(node.id);
             }
         }
-
-        if !self.may_get_old_data(members) {
-            self.is_expected = false;
-            self.synced.clear();
-        }
     }
+}
 
-    /// Returns whether some node may still bring data that is older than this node's bootstrap.
-    fn may_get_old_data(&self, members: &MemberList) -> bool {
-        let has_pending_seed = !pending_seeds(members).is_empty();
-        let has_unsynced_member = members.nodes().any(|node| !self.synced.contains(&node.id));
-        // Such a member may be about to introduce the cluster from which it copies.
-        let has_bootstrapping_member = members.nodes().any(|node| node.is_bootstrapping);
+/// Returns whether some seed has yet to complete a sync with this process.
+fn has_unsynced_seed(members: &MemberList, syncs: &InitialSyncs) -> bool {
+    let has_any_sync = syncs.completed().next().is_some();
 
-        has_pending_seed || has_unsynced_member || has_bootstrapping_member
-    }
+    members.by_link.iter().any(|(link_id, entry)| match entry {
+        Member::Seed { may_have_data, .. } => *may_have_data,
+        Member::Node(node) => node.seed_address.is_some() && !syncs.has_completed(*link_id),
+        // A name for several nodes may always have another one behind it. Any other probe, such as
+        // this node's own address, matters only until this node has found a cluster.
+        Member::Probe { has_found_nodes, .. } => *has_found_nodes || !has_any_sync,
+    })
 }
 
 fn is_member(id: NodeId, members: &MemberList) -> bool {

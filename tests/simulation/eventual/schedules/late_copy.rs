@@ -66,10 +66,18 @@ pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.heal_network();
     cluster.add_node(Durable, &[B]);
     cluster.run_for(12_000, 50);
-    cluster.add_node(Durable, &[A]);
-    cluster.run_for(5_000, 50);
 
-    cluster.crash(A);
+    // A may or may not have met its seed before it goes down.
+    if cluster.seed % 2 == 0 {
+        cluster.add_node(Durable, &[A]);
+        cluster.run_for(5_000, 50);
+        cluster.crash(A);
+    } else {
+        cluster.crash(A);
+        cluster.add_node(Durable, &[]);
+        cluster.run_for(5_000, 50);
+    }
+
     cluster.add_node(Durable, &[B]);
     cluster.put_all_keys(B);
     cluster.run_for(5_000, 50);
@@ -124,27 +132,35 @@ pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
     interrupt_and_finish_copy(cluster, A, B);
 }
 
-/// C has given up on A and on B, which have never met. A crashes halfway through its copy, and then
-/// B sends its only key. That sync says nothing about the rest of A's data.
+/// C has given up on A and on B, which have never met. Both turn up at once, and B has only one key.
+/// The end of B's sync must not make C ready while A is still sending.
 pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
-    start_with_data_and_crash(cluster);
+    cluster.start_full_mesh(&[Durable]);
+    cluster.put_all_keys(A);
     cluster.add_node(Durable, &[]);
-    cluster.put(B, KEYS[0]);
-    cluster.run_for(5_000, 50);
-    cluster.crash(B);
+    cluster.partition(C, &[A, B]);
     cluster.add_node(Durable, &[A, B]);
     cluster.run_for(12_000, 50);
 
-    cluster.restart(A);
-    run_until_it_has_a_part(cluster, C);
-    cluster.crash(A);
-
-    cluster.restart(B);
+    // After a restart with a key of its own, C has no other reason to wait for a new peer.
+    cluster.put(C, KEYS[0]);
+    cluster.run_for(5_000, 50);
+    cluster.crash(C);
+    cluster.restart(C);
     cluster.run_for(8_000, 50);
-    assert!(has_value(&cluster.nodes[C].store, KEYS[0]), "B's key has not arrived");
-    assert!(!is_ready(cluster, C), "C is ready with a part");
+    cluster.put(B, KEYS[0]);
 
-    finish_copy(cluster, A, C);
+    // A and B cannot dial C yet, but C finds them. Then both start their syncs together.
+    cluster.heal_partitions();
+    cluster.partition(A, &[B]);
+    cluster.add_firewall(A, C);
+    cluster.add_firewall(B, C);
+    cluster.run_for(3_000, 50);
+    cluster.firewalls.clear();
+
+    run_until_it_has_a_part(cluster, C);
+    cluster.run_until(20_000, 1, |cluster| is_ready(cluster, C));
+    assert_eq!(count_copied_keys(cluster, C), KEYS.len() - 1);
 }
 
 /// B has given up on its seed C. Then C starts empty, with the seed A. So A's cluster is the one
