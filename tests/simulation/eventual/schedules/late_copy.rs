@@ -132,7 +132,7 @@ pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
     interrupt_and_finish_copy(cluster, A, B);
 }
 
-/// C has given up on A and on B, which have never met. Both turn up at once, and B has only one key.
+/// C has given up on A and on B, which have never met. Both turn up at once, and B has one key.
 /// The end of B's sync must not make C ready while A is still sending.
 pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[Durable]);
