@@ -68,7 +68,7 @@ pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.run_for(12_000, 50);
 
     // A may or may not have met its seed before it goes down.
-    if cluster.seed % 2 == 0 {
+    if cluster.seed.is_multiple_of(2) {
         cluster.add_node(Durable, &[A]);
         cluster.run_for(5_000, 50);
         cluster.crash(A);
@@ -132,8 +132,8 @@ pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
     interrupt_and_finish_copy(cluster, A, B);
 }
 
-/// C has given up on A and on B, which have never met. Both turn up at once, and B has one key.
-/// The end of B's sync must not make C ready while A is still sending.
+/// C has given up on A and on B, which have never met. Both turn up, and B has only one key. The
+/// end of B's sync must not make C ready while A is still connected.
 pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[Durable]);
     cluster.put_all_keys(A);
@@ -150,16 +150,22 @@ pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
     cluster.run_for(8_000, 50);
     cluster.put(B, KEYS[0]);
 
-    // A and B cannot dial C yet, but C finds them. Then both start their syncs together.
+    // C finds both, but only A can dial back.
     cluster.heal_partitions();
     cluster.partition(A, &[B]);
-    cluster.add_firewall(A, C);
     cluster.add_firewall(B, C);
-    cluster.run_for(3_000, 50);
-    cluster.firewalls.clear();
-
     run_until_it_has_a_part(cluster, C);
-    cluster.run_until(20_000, 1, |cluster| is_ready(cluster, C));
+
+    // A's sync stalls, too briefly for a connection to time out. Meanwhile, B sends its key.
+    cluster.partition(A, &[C]);
+    cluster.firewalls.clear();
+    cluster.run_for(1_500, 5);
+    assert!(!is_ready(cluster, C), "C is ready with a part");
+
+    // The messages that were lost break A's connection, and its next sync brings the rest.
+    cluster.heal_network();
+    cluster.run_for(30_000, 50);
+    assert!(is_ready(cluster, C), "C never becomes ready");
     assert_eq!(count_copied_keys(cluster, C), KEYS.len() - 1);
 }
 
