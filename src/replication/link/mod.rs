@@ -365,9 +365,9 @@ impl Link {
         self.next_round_ms = self.next_round_ms.min(requested_ms);
     }
 
-    /// Sets the time of the next round, regardless of the usual pause.
+    /// Makes the next round start at `at_ms` at the latest, regardless of the usual pause.
     pub(super) fn schedule_round(&mut self, at_ms: u64) {
-        self.next_round_ms = at_ms;
+        self.next_round_ms = self.next_round_ms.min(at_ms);
     }
 
     /// Returns the round that the last step has finished, if that round left the link live.
@@ -468,8 +468,9 @@ impl Link {
         self.progress == Progress::Live
     }
 
-    pub(super) fn is_round_running(&self) -> bool {
-        self.round.is_some()
+    /// Returns whether no round is running, and none has been announced with a HELLO.
+    pub(super) fn is_between_rounds(&self) -> bool {
+        self.round.is_none() && self.phase != Phase::StartRound
     }
 
     /// Returns whether the peer's digests in the running round have shown any record.

@@ -35,7 +35,8 @@ use crate::replication::tombstones::stability::{StabilityPoll, StabilityReport};
 /// The shortest time between two `PEER STABLE` polls on one connection.
 const STABILITY_POLL_MS: u64 = 500;
 
-/// The time between two rounds while both nodes are bootstrapping. Either may get data any moment.
+/// The time until the next round if the peer may be waiting for this node's sync: while both nodes
+/// are bootstrapping, and once more when this one has finished.
 const BOOTSTRAP_ROUND_INTERVAL_MS: u64 = 1_000;
 
 /// How long the link pauses after a refusal. An immediate retry would only be refused again.
@@ -59,6 +60,9 @@ pub struct EventualLinkProtocol {
     unchecked_timestamp: Option<Timestamp>,
     /// Whether the peer's last HELLO said that it is bootstrapping.
     peer_is_bootstrapping: bool,
+    /// Whether this node was bootstrapping when the link was created, and has not scheduled the
+    /// round that must follow its bootstrap.
+    owes_initial_sync: bool,
     /// A new incarnation of the peer, until its first digests arrive. The link sends no record
     /// before that, so those digests show what the peer had without this node.
     uncompared_run: Option<RunId>,
@@ -70,6 +74,7 @@ impl EventualLinkProtocol {
         handle: Arc<LinkHandle>,
         queue: ChangeQueue,
     ) -> Self {
+        let owes_initial_sync = manager.bootstrap.is_needed();
         EventualLinkProtocol {
             manager,
             handle,
@@ -79,6 +84,7 @@ impl EventualLinkProtocol {
             paused_until_ms: None,
             unchecked_timestamp: None,
             peer_is_bootstrapping: false,
+            owes_initial_sync,
             uncompared_run: None,
         }
     }
@@ -118,6 +124,25 @@ impl EventualLinkProtocol {
             self.paused_until_ms = Some(now_ms + REFUSAL_PAUSE_MS);
         }
         result
+    }
+
+    /// Brings the next anti-entropy round forward if there is a reason to.
+    fn reschedule_round(&mut self, now_ms: u64) {
+        // A round that has begun may be past the records in question, so wait for its end.
+        if !self.link.is_between_rounds() {
+            return;
+        }
+
+        if self.handle.take_round_request() {
+            self.link.request_round(now_ms);
+        }
+
+        // The peer does not count the rounds of a bootstrapping node as a sync. It may be unready
+        // until it gets one that counts, so that round skips the usual pause.
+        if self.owes_initial_sync && !self.manager.bootstrap.is_needed() {
+            self.owes_initial_sync = false;
+            self.link.schedule_round(now_ms + BOOTSTRAP_ROUND_INTERVAL_MS);
+        }
     }
 
     /// Returns a `PEER STABLE` request if one is due.
@@ -230,11 +255,7 @@ impl LinkProtocol for EventualLinkProtocol {
             return Ok(Some(Step::Send(vec![request])));
         }
 
-        // During a round, leave the request pending: the round may be past the records in question.
-        if !self.link.is_round_running() && self.handle.take_round_request() {
-            self.link.request_round(now_ms);
-        }
-
+        self.reschedule_round(now_ms);
         let step = self.link.next(now_ms, &self.manager.store, &self.manager.limits);
         if let Some(Step::Send(requests)) = &step
             && matches!(requests[..], [PeerRequest::Merge(_)])

@@ -158,6 +158,7 @@ schedules! {
 
     readiness::a_node_that_finds_its_seed_late_is_unready_until_synced: 3, 200;
     readiness::nodes_stay_ready_while_a_late_node_bootstraps: 1, 1;
+    readiness::a_node_syncs_its_peers_soon_after_its_bootstrap: 1, 20;
     readiness::two_new_nodes_wait_for_the_node_with_the_data: 4, 200;
     readiness::a_local_write_does_not_end_a_bootstrap: 2, 20;
     readiness::nodes_become_ready_under_constant_writes: 1, 4;

@@ -63,6 +63,28 @@ pub fn nodes_stay_ready_while_a_late_node_bootstraps(cluster: &mut Cluster) {
     cluster.check_convergence();
 }
 
+/// C can get the data only through B, which is still waiting for A. B's first rounds with C do not
+/// count as a sync, so B must run another soon after it has the data, without the usual pause.
+pub fn a_node_syncs_its_peers_soon_after_its_bootstrap(cluster: &mut Cluster) {
+    cluster.start_full_mesh(&[Durable]);
+    cluster.put_all_keys(A);
+    cluster.run_for(5_000, 50);
+    cluster.crash(A);
+
+    cluster.add_node(Durable, &[A]);
+    cluster.add_node(Durable, &[B]);
+    cluster.run_for(1_500, 5);
+
+    cluster.partition(A, &[C]);
+    cluster.restart(A);
+    cluster.run_until(5_000, 5, |cluster| is_ready(cluster, B));
+    assert!(is_ready(cluster, B) && !is_ready(cluster, C));
+
+    cluster.run_for(2_000, 5);
+    assert!(is_ready(cluster, C), "C still waits for B");
+    assert!(KEYS.iter().all(|key| has_value(&cluster.nodes[C].store, key)));
+}
+
 /// A and B start empty. Only B has C as a seed, which has the data and is unreachable for some
 /// seconds. A and B must not mistake each other's empty stores for the cluster's data.
 pub fn two_new_nodes_wait_for_the_node_with_the_data(cluster: &mut Cluster) {
