@@ -112,11 +112,12 @@ impl MemberStorage {
             needs_bootstrap: self.bootstrap.is_needed(),
         };
         let forgotten_seeds = members.forgotten_seeds(&self.seed_addresses);
-        let seeds_file = self.bootstrap.to_seeds_file(forgotten_seeds);
+        let seeds_file = self.bootstrap.to_seeds_file(forgotten_seeds, &members);
         drop(members);
 
         // The seeds come first. After a crash in between, a member that is still saved keeps its
-        // seed, whereas a removed member's seed must already be marked.
+        // seed, whereas a removed member's seed must already be marked, and so must a new member
+        // that has not synced.
         if let Some(seeds) = &self.seeds {
             seeds.save(seeds_file)?;
         }

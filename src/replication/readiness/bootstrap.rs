@@ -150,7 +150,7 @@ impl Bootstrap {
         cluster: Arc<Cluster>,
         skew_guard: SkewGuard,
     ) -> Self {
-        let mut late_copy = LateCopy::new(seeds_file);
+        let mut late_copy = LateCopy::new(seeds_file, &saved.list);
 
         // A node that has data skips the bootstrap. If it has never met a member, that data is only
         // what its own clients wrote, perhaps during a bootstrap that a restart cut short.
@@ -305,7 +305,7 @@ impl Bootstrap {
 
         let unanswered = pending_seeds(members);
         if syncs.has_full_copy() {
-            late_copy.on_full_copy(members);
+            late_copy.on_bootstrap_complete(members);
         } else if !unanswered.is_empty() {
             late_copy.on_seeds_given_up();
             info!(
@@ -395,8 +395,12 @@ impl Bootstrap {
     }
 
     /// Returns what to save about the seeds, of which `forgotten` have been removed.
-    pub(crate) fn to_seeds_file(&self, forgotten: BTreeSet<String>) -> SeedsFile {
-        lock(&self.sources).late_copy.to_seeds_file(forgotten)
+    pub(crate) fn to_seeds_file(
+        &self,
+        forgotten: BTreeSet<String>,
+        members: &MemberList,
+    ) -> SeedsFile {
+        lock(&self.sources).late_copy.to_seeds_file(forgotten, members)
     }
 
     /// Returns the message for `/readyz` if this node may be missing data.

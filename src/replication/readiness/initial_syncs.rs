@@ -75,7 +75,12 @@ impl InitialSyncs {
 
     /// Returns whether any incarnation of the link's peer has completed a sync.
     pub(super) fn has_completed(&self, link_id: LinkId) -> bool {
-        self.by_link.get(&link_id).is_some_and(|sync| sync.completed.is_some())
+        self.last_completed(link_id).is_some()
+    }
+
+    /// Returns the last sync that the link's peer has completed.
+    pub(super) fn last_completed(&self, link_id: LinkId) -> Option<CompletedSync> {
+        self.by_link.get(&link_id)?.completed
     }
 
     /// Returns the last completed sync of each peer.

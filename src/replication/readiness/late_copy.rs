@@ -7,11 +7,12 @@
 //! 1. A node that has given up on a seed *expects a copy*, until every seed has sent it a complete
 //!    sync.
 //! 2. If a member's first sync brings data meanwhile, that member is a *late source*, and the node
-//!    bootstraps after all: it is not ready until one late source has sent everything.
+//!    bootstraps after all: it is not ready until some member with data has completed a first sync.
 //!
-//! The source need not be the seed: it can be another member of A's cluster. C is no late source
-//! for B, although C passes A's records on, because C's first sync was complete long ago. Nor does
-//! another sync from C end the wait, because C may have only a part as well.
+//! The source need not be the seed: it can be another member of A's cluster, and a third one may
+//! finish what it began. C is no late source for B, although C passes A's records on, because C's
+//! first sync was complete long ago. Nor does another sync from C end the wait, because C may have
+//! only a part as well.
 //!
 //! [`LateCopy`] owns this state, and all of it is saved in the [`SeedsFile`]. Only the bootstrap
 //! calls it, under the lock `sources`.
@@ -27,11 +28,11 @@
 
 use std::collections::BTreeSet;
 
-use super::initial_syncs::InitialSyncs;
+use super::initial_syncs::{CompletedSync, InitialSyncs};
 use crate::base::types::NodeId;
 use crate::durability::seeds_file::SeedsFile;
 use crate::peers::members::entry::Member;
-use crate::peers::members::list::MemberList;
+use crate::peers::members::list::{MemberList, SavedMemberList};
 use crate::replication::cluster::has_silent_seed;
 
 /// Whether a first copy may still come, and who is sending it.
@@ -40,25 +41,35 @@ pub(super) struct LateCopy {
     is_expected: bool,
     /// The members that have no first sync to come, because it is complete or would bring nothing.
     synced: BTreeSet<NodeId>,
-    /// The members that have sent only a part of their first sync.
+    /// The nodes that have sent a part of the copy. One that has left the cluster stays in this set
+    /// for as long as another member may have the rest.
     late_sources: BTreeSet<NodeId>,
 }
 
 impl LateCopy {
-    pub(super) fn new(file: &SeedsFile) -> Self {
+    pub(super) fn new(file: &SeedsFile, saved: &SavedMemberList) -> Self {
+        let mut synced: BTreeSet<NodeId> = saved.members.iter().map(|member| member.id).collect();
+        synced.retain(|id| !file.unsynced.contains(id) && !file.late_sources.contains(id));
+
         LateCopy {
-            is_expected: file.has_unanswered_seed,
-            synced: file.synced.clone(),
+            is_expected: file.has_unanswered_seed || !file.late_sources.is_empty(),
+            synced,
             late_sources: file.late_sources.clone(),
         }
     }
 
-    /// Returns what to save about the seeds, of which `forgotten` have been removed.
-    pub(super) fn to_seeds_file(&self, forgotten: BTreeSet<String>) -> SeedsFile {
+    /// Returns what to save about the seeds, of which `forgotten` have been removed. The file must
+    /// be on disk before `members` are, or a restart would take a new member for a synced one.
+    pub(super) fn to_seeds_file(
+        &self,
+        forgotten: BTreeSet<String>,
+        members: &MemberList,
+    ) -> SeedsFile {
+        let unsynced = if self.is_expected { self.unsynced(members) } else { BTreeSet::new() };
         SeedsFile {
             forgotten,
             has_unanswered_seed: self.is_expected,
-            synced: self.synced.clone(),
+            unsynced,
             late_sources: self.late_sources.clone(),
         }
     }
@@ -73,10 +84,9 @@ impl LateCopy {
         self.is_expected = true;
     }
 
-    /// Records that one member has sent a full copy, on time or late. All members have the same
-    /// data, so another copy can only come from a seed that is not known to be one of them.
-    pub(super) fn on_full_copy(&mut self, members: &MemberList) {
-        self.late_sources.clear();
+    /// Records that this node has got a full copy on time. That copy stands for every known member,
+    /// so this node gives up only on the seeds at which it knows no member.
+    pub(super) fn on_bootstrap_complete(&mut self, members: &MemberList) {
         self.synced.extend(members.nodes().map(|node| node.id));
         self.is_expected = has_silent_seed(members);
     }
@@ -90,25 +100,43 @@ impl LateCopy {
 
     /// Ends the waits that are over. Call this after every handshake and every completed sync.
     pub(super) fn update(&mut self, members: &MemberList, syncs: &InitialSyncs) {
-        self.late_sources.retain(|id| is_member(*id, members));
-        if self.late_sources.iter().any(|id| has_synced(*id, members, syncs)) {
-            self.on_full_copy(members);
-        }
-
-        self.is_expected = self.is_expected && has_unsynced_seed(members, syncs);
-        if !self.is_expected {
-            self.synced.clear();
-            return;
+        // One full copy is enough, so the other sources have nothing more that must be awaited.
+        if self.has_full_copy(members, syncs) {
+            self.synced.append(&mut self.late_sources);
         }
 
         self.synced.retain(|id| is_member(*id, members));
         for node in members.nodes() {
             // A node that joins empty has no old data. If it could be a late source, its clients'
             // first writes would make this node unready.
-            if node.is_bootstrapping || has_synced(node.id, members, syncs) {
+            if node.is_bootstrapping || completed_sync(node.id, members, syncs).is_some() {
                 self.synced.insert(node.id);
             }
         }
+
+        // No member is left that could send the rest.
+        if self.unsynced(members).is_empty() {
+            self.late_sources.clear();
+        }
+
+        let may_still_come = self.is_arriving() || has_unsynced_seed(members, syncs);
+        self.is_expected = self.is_expected && may_still_come;
+        if !self.is_expected {
+            self.synced.clear();
+        }
+    }
+
+    /// Returns whether a member that has data has just completed its first sync.
+    fn has_full_copy(&self, members: &MemberList, syncs: &InitialSyncs) -> bool {
+        self.unsynced(members).into_iter().any(|id| {
+            let sync = completed_sync(id, members, syncs);
+            sync.is_some_and(|sync| sync.has_data || self.late_sources.contains(&id))
+        })
+    }
+
+    /// Returns the members whose first sync is still to come.
+    fn unsynced(&self, members: &MemberList) -> BTreeSet<NodeId> {
+        members.nodes().map(|node| node.id).filter(|id| !self.synced.contains(id)).collect()
     }
 }
 
@@ -119,9 +147,11 @@ fn has_unsynced_seed(members: &MemberList, syncs: &InitialSyncs) -> bool {
     members.by_link.iter().any(|(link_id, entry)| match entry {
         Member::Seed { may_have_data, .. } => *may_have_data,
         Member::Node(node) => node.seed_address.is_some() && !syncs.has_completed(*link_id),
-        // A name for several nodes may always have another one behind it. Any other probe, such as
-        // this node's own address, matters only until this node has found a cluster.
-        Member::Probe { has_found_nodes, .. } => *has_found_nodes || !has_any_sync,
+        // A name for several nodes may always have another one behind it.
+        Member::Probe { has_found_nodes: true, .. } => true,
+        // This address has led to no other node, for example because it is this node's own. Only a
+        // node that is still on its own has a reason to expect anything from it.
+        Member::Probe { has_found_nodes: false, .. } => !has_any_sync,
     })
 }
 
@@ -129,6 +159,6 @@ fn is_member(id: NodeId, members: &MemberList) -> bool {
     members.link_for_node(id).is_some()
 }
 
-fn has_synced(id: NodeId, members: &MemberList, syncs: &InitialSyncs) -> bool {
-    members.link_for_node(id).is_some_and(|link_id| syncs.has_completed(link_id))
+fn completed_sync(id: NodeId, members: &MemberList, syncs: &InitialSyncs) -> Option<CompletedSync> {
+    syncs.last_completed(members.link_for_node(id)?)
 }

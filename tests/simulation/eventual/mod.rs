@@ -145,10 +145,12 @@ schedules! {
 
     late_copy::no_node_is_ready_with_a_part_of_a_late_seeds_data: 4, 100;
     late_copy::a_late_copy_may_come_from_a_node_that_is_no_seed: 2, 50;
-    late_copy::an_old_member_does_not_wait_for_a_dead_newcomer: 2, 50;
+    late_copy::an_old_member_does_not_wait_for_a_dead_newcomer: 4, 50;
     late_copy::the_return_of_a_known_member_is_no_late_copy: 1, 20;
     late_copy::a_known_seed_is_still_awaited_after_a_restart: 1, 20;
     late_copy::a_small_sync_does_not_end_a_large_copy: 1, 20;
+    late_copy::a_small_sync_does_not_replace_a_later_copy: 1, 20;
+    late_copy::a_late_copy_outlasts_its_source: 2, 20;
     late_copy::a_seed_may_introduce_the_cluster_from_which_it_copies: 1, 20;
     late_copy::a_silent_seed_makes_no_node_wait_for_a_synced_member: 1, 20;
 

@@ -8,7 +8,7 @@ use super::readiness::is_ready;
 use super::{A, B, C, D};
 use crate::eventual::clients::KEYS;
 use crate::eventual::cluster::Cluster;
-use crate::eventual::machine::Storage::Durable;
+use crate::eventual::machine::Storage::{Durable, InMemory};
 use crate::eventual::node::has_value;
 use crate::network::NodeIndex;
 
@@ -61,7 +61,8 @@ pub fn a_late_copy_may_come_from_a_node_that_is_no_seed(cluster: &mut Cluster) {
 }
 
 /// A gave up on its seed B, which then started empty. C joins while A is down, and crashes while it
-/// is sending A the missed writes. B has them all too, so A must not wait for C.
+/// is sending A the missed writes. B has them all too, so A must not wait for C, even if C got so
+/// far that B has nothing left to send.
 pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.heal_network();
     cluster.add_node(Durable, &[B]);
@@ -86,6 +87,10 @@ pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.add_firewall(B, A);
     cluster.restart(A);
     run_until_it_has_a_part(cluster, A);
+    if cluster.seed % 4 >= 2 {
+        let has_all = |cluster: &Cluster| count_copied_keys(cluster, A) == KEYS.len() - 1;
+        cluster.run_until(10_000, 1, has_all);
+    }
     cluster.crash(C);
 
     cluster.heal_network();
@@ -167,6 +172,60 @@ pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
     cluster.run_for(30_000, 50);
     assert!(is_ready(cluster, C), "C never becomes ready");
     assert_eq!(count_copied_keys(cluster, C), KEYS.len() - 1);
+}
+
+/// C has given up on A and on B, which have never met. B sends its only key while A, which C has
+/// already found, cannot dial back. A's copy is still to come.
+pub fn a_small_sync_does_not_replace_a_later_copy(cluster: &mut Cluster) {
+    cluster.start_full_mesh(&[Durable]);
+    cluster.put_all_keys(A);
+    cluster.add_node(Durable, &[]);
+    cluster.partition(C, &[A, B]);
+    cluster.add_node(Durable, &[A, B]);
+    cluster.run_for(12_000, 50);
+    cluster.put(B, KEYS[0]);
+
+    cluster.heal_partitions();
+    cluster.partition(A, &[B]);
+    cluster.add_firewall(A, C);
+    cluster.add_firewall(B, C);
+    cluster.run_for(8_000, 50);
+    assert!(cluster.nodes[C].knows(cluster.nodes[A].id()));
+
+    cluster.firewalls.remove(&(B, C));
+    cluster.run_for(8_000, 50);
+    assert!(has_value(&cluster.nodes[C].store, KEYS[0]));
+
+    cluster.firewalls.clear();
+    interrupt_and_finish_copy(cluster, A, C);
+}
+
+/// The in-memory seed A restarts halfway through its copy to C, and so stops being a member. Its
+/// fellow member B has the rest, so C must go on waiting.
+pub fn a_late_copy_outlasts_its_source(cluster: &mut Cluster) {
+    cluster.start_full_mesh(&[InMemory, Durable]);
+    cluster.run_for(2_000, 50);
+    cluster.put_all_keys(A);
+    cluster.run_for(5_000, 50);
+    cluster.add_firewall(C, A);
+    cluster.add_node(Durable, &[A]);
+    cluster.run_for(12_000, 50);
+
+    cluster.crash(B);
+    cluster.heal_network();
+    run_until_it_has_a_part(cluster, C);
+
+    // The operator may also remove A, which ends the wait for that seed.
+    cluster.crash(A);
+    if cluster.seed.is_multiple_of(2) {
+        cluster.restart(A);
+    } else {
+        cluster.forget(C, A);
+    }
+    cluster.run_for(15_000, 50);
+    assert!(!is_ready(cluster, C), "C is ready with a part");
+
+    finish_copy(cluster, B, C);
 }
 
 /// B has given up on its seed C. Then C starts empty, with the seed A. So A's cluster is the one
