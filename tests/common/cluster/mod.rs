@@ -100,7 +100,11 @@ pub fn wait_for_reply(server: &Server, command: &str, expected: impl ToString) {
 #[track_caller]
 pub fn wait_for_value(server: &Server, key: &str, value: Option<&str>) {
     let description = format!("{key} becomes {value:?} on {}", server.port);
-    wait_until(&description, || get(server, key).as_deref() == value);
+
+    // A node that is still catching up refuses to read a missing key.
+    wait_until(&description, || {
+        client(server).get(key).is_ok_and(|found| found.as_deref() == value.map(str::as_bytes))
+    });
 }
 
 /// Sends `PUT key value` or `SET key value …` to `from`, and waits until `to` has the value.

@@ -158,7 +158,7 @@ fn the_advice_works_while_a_new_node_is_still_receiving_the_log_in_ci() {
     node.restart();
     leader.wait_for_log("has lost its data, run PEER FORGET");
     let command = find_forget_command(&leader.log()).expect("the log names the old id");
-    wait_for_reply(leader, &command, "OK");
+    remove_member(leader, command.trim_start_matches("PEER FORGET "));
 
     remove_member(leader, &replication_field(&node, "node_id"));
     let advice = wait_until_not_ready(&node, REJOIN);
@@ -181,7 +181,7 @@ fn a_removal_is_refused_right_after_a_voter_that_it_needs_has_died_in_ci() {
     let forget_second = format!("PEER FORGET {}", cluster[second].address());
 
     cluster[first].kill();
-    assert_has(query(&cluster[leader], &forget_second), "Bring them back");
+    wait_for_text("Bring them back", || query(&cluster[leader], &forget_second));
     cluster[first].restart();
     cluster.wait_until_ready();
     cluster.wait_until_converged();

@@ -253,7 +253,8 @@ fn a_diverged_node_is_backed_up_and_rejoins() {
 /// other two. They go on without that leader, whose index is returned. `while_alone` gets the
 /// leader while the others are down.
 pub(super) fn diverge_leader(while_alone: impl FnOnce(&Node)) -> (RaftCluster, usize) {
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=everysec"]);
+    // The leader must not step down until `while_alone` has run, even on a busy machine.
+    let mut cluster = RaftCluster::start(3, &["--election-timeout=2000", "--fsync=everysec"]);
     let witness = cluster.leader();
     let others = [(witness + 1) % 3, (witness + 2) % 3];
     let earlier_logs = others.map(|index| fs::read(log_path(&cluster[index])).unwrap());
@@ -284,7 +285,7 @@ pub(super) fn rejoin_empty(cluster: &mut RaftCluster, index: usize) {
     node.restart_empty();
 
     let command = poll("the node names its old id", || find_forget_command(&readiness(&*node)));
-    wait_for_reply(&*node, &command, "OK");
+    remove_member(node, command.trim_start_matches("PEER FORGET "));
     cluster.wait_until_ready();
 }
 

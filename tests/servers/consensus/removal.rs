@@ -20,7 +20,7 @@ fn a_removed_member_cannot_rejoin_with_its_old_id() {
     let old_id = replication_field(&cluster[removed], "node_id");
     cluster[removed].kill();
 
-    assert_eq!(forget(&cluster, &cluster[removed].address()), "OK");
+    remove_member(&cluster[cluster.leader()], &cluster[removed].address());
     cluster.wait_for_voters(3);
 
     // With its old data, the node learns of its removal and serves nothing.
@@ -37,7 +37,7 @@ fn a_removed_member_cannot_rejoin_with_its_old_id() {
     // The leader can be removed too. After the `OK`, it is safe to switch it off.
     cluster.put("name", "Dylan");
     let leader = cluster.leader();
-    assert_eq!(forget(&cluster, &cluster[leader].address()), "OK");
+    remove_member(&cluster[(leader + 1) % 4], &cluster[leader].address());
     cluster[leader].kill();
     cluster.wait_for_voters(3);
     assert_eq!(cluster.query("GET name"), "Dylan");
@@ -101,7 +101,7 @@ fn two_members_at_one_address_are_distinguished_by_their_ids() {
     assert_has(&refusal, &old_id);
     assert_has(&refusal, &new_id);
 
-    assert_eq!(forget(&cluster, &old_id), "OK");
+    remove_member(&cluster[cluster.leader()], &old_id);
     cluster.wait_for_voters(3);
 }
 

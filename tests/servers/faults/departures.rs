@@ -231,7 +231,7 @@ impl Round {
         let has_timed_out = log.contains("stopping, although");
         assert!(!has_timed_out || self.departure == Departure::RemoveFollower, "{self:?}: {log}");
 
-        assert_eq!(query(bystander, "SET after departure"), "OK", "{self:?}");
+        assert_eq!(bystander.connect().query("SET after departure"), "+OK", "{self:?}");
     }
 }
 
