@@ -114,6 +114,22 @@ fn a_survivor_points_to_the_way_out_and_says_when_it_is_unsafe() {
     assert_eq!(cluster.query("GET name"), "Dylan");
 }
 
+#[test]
+fn a_node_joins_the_new_cluster_with_the_recommended_options() {
+    let mut cluster = RaftCluster::start(1, &[FAST_ELECTIONS, "--cluster=shop"]);
+    cluster.put("name", "Dylan");
+    cluster[0].kill();
+    let advice = run(&mut cluster[0].command_with(&["--force-new-cluster"]), "").success();
+    cluster[0].restart();
+
+    let options = advice.split('`').nth(1).expect("the advice has options");
+    let options: Vec<&str> = options.split(' ').collect();
+    let newcomer = Node::disk().with(&options).start();
+
+    wait_until_ready(&newcomer);
+    assert_eq!(query(&newcomer, "GET name"), "Dylan");
+}
+
 /// An operator who names the wrong directory must not be told that the recovery has succeeded.
 #[test]
 fn a_directory_without_data_does_not_become_a_new_cluster() {
