@@ -86,7 +86,13 @@ impl PeerHandler for ReplicationManager {
 
         let mut members = lock(self.cluster.members());
         if members.is_removed() {
-            return Err(Error::refused_as(Code::ClusterDown, REMOVED));
+            // The dialer logs this, so it must not sound like advice for the dialer itself.
+            let own_id = members.identity.node_id;
+            let reason = format!(
+                "node {own_id:016x} was removed with PEER FORGET, and takes no peers. Use a member \
+                 of its former cluster as the --peer address"
+            );
+            return Err(Error::refused_as(Code::ClusterDown, reason));
         }
 
         let is_member = match verdict {

@@ -90,7 +90,7 @@ fn a_forgotten_node_neither_receives_nor_accepts_writes() {
     // B gives no data to a new node C, which is not banned and could carry deleted keys back to A.
     let c = Node::memory().peer(b.port).start();
     wait_for_peer_state(&c, b.port, "connecting");
-    c.wait_for_log(REMOVED);
+    c.wait_for_log("was removed with PEER FORGET, and takes no peers");
     assert_eq!(get(&c, "k"), None);
 }
 
