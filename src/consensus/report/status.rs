@@ -74,10 +74,12 @@ impl Consensus {
                 continue;
             }
 
-            let raft = peer
-                .id()
-                .map(|id| self.driver.inspect_replica(|replica| describe_peer(replica, id)));
-            let mut status = PeerStatus { raft, ..link.status(peer.id(), clock::global()) };
+            let raft = match peer.id() {
+                Some(id) => self.driver.inspect_replica(|replica| describe_peer(replica, id)),
+                None => RaftPeer { role: "unknown", matched: None, is_behind: false },
+            };
+            let mut status =
+                PeerStatus { raft: Some(raft), ..link.status(peer.id(), clock::global()) };
 
             // Show the address that `PEER FORGET` accepts, even if the link is using another one.
             if let Some(member) = peer.id().and_then(|id| members.nodes.get(&id)) {

@@ -128,7 +128,8 @@ pub struct PeerStatus {
 /// The state of a peer in a Raft cluster.
 #[derive(Clone, Debug)]
 pub struct RaftPeer {
-    /// `leader`, `voter`, `learner`, or `stranger` for a node that is not a member.
+    /// `leader`, `voter`, `learner`, `stranger` for a node that is not a member, or `unknown` for a
+    /// seed that has not answered.
     pub role: &'static str,
     /// The peer's match index: its log is known to match the leader's up to this entry. Only the
     /// leader knows this.

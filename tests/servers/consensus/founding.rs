@@ -8,8 +8,8 @@ use tempfile::TempDir;
 
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, assert_ok, free_ports, kvstore, listen,
-    never_reply, query, readiness, remove_member, replication_number, run, wait_for_reply,
-    wait_until, wait_until_not_ready, wait_until_ready,
+    never_reply, query, readiness, remove_member, replication_number, run, wait_for_peers,
+    wait_for_reply, wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 /// Two of three would be a majority. But the third may be the only one that has the data.
@@ -25,6 +25,10 @@ fn the_cluster_is_created_when_the_last_founder_starts() {
     let refusal = query(&cluster[2], "SET k v");
     assert_has(&refusal, "CLUSTERDOWN this node has not joined a cluster yet");
     assert_has(&refusal, "(not stored)");
+
+    // The silent seed must not be described as if this node ran in eventual mode.
+    let peers = wait_for_peers(&cluster[1], "role=unknown");
+    assert!(!peers.contains("needs_raft"), "{peers}");
 
     cluster[0].restart();
     cluster.wait_until_ready();
