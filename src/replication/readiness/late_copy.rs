@@ -7,7 +7,8 @@
 //! 1. A node that has given up on a seed *expects a copy*, until every seed has sent it a complete
 //!    sync.
 //! 2. If a member's first sync brings data meanwhile, that member is a *late source*, and the node
-//!    bootstraps after all: it is not ready until some member with data has completed a first sync.
+//!    bootstraps after all: it is not ready until a late source, or a seed that has data, has
+//!    completed its first sync.
 //!
 //! The source need not be the seed: it can be another member of A's cluster, and a third one may
 //! finish what it began. C is no late source for B, although C passes A's records on, because C's
@@ -41,8 +42,8 @@ pub(super) struct LateCopy {
     is_expected: bool,
     /// The members that have no first sync to come, because it is complete or would bring nothing.
     synced: BTreeSet<NodeId>,
-    /// The nodes that have sent a part of the copy. One that has left the cluster stays in this set
-    /// for as long as another member may have the rest.
+    /// The nodes that have sent a part of the copy. This may include former members: if a source is
+    /// gone, the wait goes on, because an unsynced member may have the rest.
     late_sources: BTreeSet<NodeId>,
 }
 
@@ -84,8 +85,8 @@ impl LateCopy {
         self.is_expected = true;
     }
 
-    /// Records that this node has got a full copy on time. That copy stands for every known member,
-    /// so this node gives up only on the seeds at which it knows no member.
+    /// Records that an ordinary bootstrap has ended with a full copy. All members have that data,
+    /// so none of them counts as late. But a seed that has never answered may have other data.
     pub(super) fn on_bootstrap_complete(&mut self, members: &MemberList) {
         self.synced.extend(members.nodes().map(|node| node.id));
         self.is_expected = has_silent_seed(members);
@@ -126,11 +127,13 @@ impl LateCopy {
         }
     }
 
-    /// Returns whether a member that has data has just completed its first sync.
+    /// Returns whether a late source, or a seed that has data, has just completed its first sync.
+    /// Any other member may be receiving the same copy, and have even less of it.
     fn has_full_copy(&self, members: &MemberList, syncs: &InitialSyncs) -> bool {
-        self.unsynced(members).into_iter().any(|id| {
-            let sync = completed_sync(id, members, syncs);
-            sync.is_some_and(|sync| sync.has_data || self.late_sources.contains(&id))
+        members.nodes().filter(|node| !self.synced.contains(&node.id)).any(|node| {
+            let Some(sync) = completed_sync(node.id, members, syncs) else { return false };
+            let is_seed_with_data = node.seed_address.is_some() && sync.has_data;
+            is_seed_with_data || self.late_sources.contains(&node.id)
         })
     }
 

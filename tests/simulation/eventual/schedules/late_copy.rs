@@ -200,6 +200,40 @@ pub fn a_small_sync_does_not_replace_a_later_copy(cluster: &mut Cluster) {
     interrupt_and_finish_copy(cluster, A, C);
 }
 
+/// B and C have given up on A without meeting. A introduces them, and crashes while it is copying
+/// to both. They have the same part, so a sync between them must not end the wait.
+pub fn a_fellow_receiver_does_not_end_a_late_copy(cluster: &mut Cluster) {
+    start_with_data_and_crash(cluster);
+    cluster.add_node(Durable, &[A]);
+    cluster.add_node(Durable, &[A]);
+    cluster.run_for(12_000, 50);
+
+    // Both find A before A can dial them.
+    cluster.add_firewall(B, C);
+    cluster.add_firewall(C, B);
+    cluster.add_firewall(A, B);
+    cluster.add_firewall(A, C);
+    cluster.restart(A);
+    cluster.run_for(8_000, 50);
+
+    // Each gets the first keys of the same sequence.
+    for receiver in [B, C] {
+        cluster.firewalls.remove(&(A, receiver));
+        run_until_it_has_a_part(cluster, receiver);
+        cluster.partition(A, &[receiver]);
+    }
+
+    cluster.crash(A);
+    assert_eq!(count_copied_keys(cluster, B), count_copied_keys(cluster, C));
+
+    cluster.heal_network();
+    cluster.run_for(15_000, 50);
+    assert!(cluster.nodes[B].knows(cluster.nodes[C].id()));
+    assert!(!is_ready(cluster, B) && !is_ready(cluster, C), "a node is ready with a part");
+
+    finish_copy(cluster, A, B);
+}
+
 /// The in-memory seed A restarts halfway through its copy to C, and so stops being a member. Its
 /// fellow member B has the rest, so C must go on waiting.
 pub fn a_late_copy_outlasts_its_source(cluster: &mut Cluster) {
