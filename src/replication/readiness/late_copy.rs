@@ -7,13 +7,13 @@
 //! 1. A node that has given up on a seed *expects a copy*, until every seed has sent it a complete
 //!    sync.
 //! 2. If a member's first sync brings data meanwhile, that member is a *late source*, and the node
-//!    bootstraps after all: it is not ready until a late source, or a seed that has data, has
-//!    completed its first sync.
+//!    bootstraps after all: it is not ready until every late source has finished, or one seed with
+//!    data has.
 //!
-//! The source need not be the seed: it can be another member of A's cluster, and a third one may
-//! finish what it began. C is no late source for B, although C passes A's records on, because C's
-//! first sync was complete long ago. Nor does another sync from C end the wait, because C may have
-//! only a part as well.
+//! The source need not be the seed: it can be another member of A's cluster. But the end of that
+//! member's sync says nothing about the other sources, because it may be receiving the same copy.
+//! If B and C have met before, C is no late source for B at all, although it passes A's records on.
+//! C's first sync was complete long ago.
 //!
 //! [`LateCopy`] owns this state, and all of it is saved in the [`SeedsFile`]. Only the bootstrap
 //! calls it, under the lock `sources`.
@@ -101,8 +101,8 @@ impl LateCopy {
 
     /// Ends the waits that are over. Call this after every handshake and every completed sync.
     pub(super) fn update(&mut self, members: &MemberList, syncs: &InitialSyncs) {
-        // One full copy is enough, so the other sources have nothing more that must be awaited.
-        if self.has_full_copy(members, syncs) {
+        // This is the copy that the node gave up on, so it need not wait for the other sources.
+        if self.has_copy_from_seed(members, syncs) {
             self.synced.append(&mut self.late_sources);
         }
 
@@ -115,7 +115,8 @@ impl LateCopy {
             }
         }
 
-        // No member is left that could send the rest.
+        // A source that is gone will never finish. Stop waiting once no member may have its data.
+        self.late_sources.retain(|id| !self.synced.contains(id));
         if self.unsynced(members).is_empty() {
             self.late_sources.clear();
         }
@@ -127,13 +128,12 @@ impl LateCopy {
         }
     }
 
-    /// Returns whether a late source, or a seed that has data, has just completed its first sync.
-    /// Any other member may be receiving the same copy, and have even less of it.
-    fn has_full_copy(&self, members: &MemberList, syncs: &InitialSyncs) -> bool {
-        members.nodes().filter(|node| !self.synced.contains(&node.id)).any(|node| {
-            let Some(sync) = completed_sync(node.id, members, syncs) else { return false };
-            let is_seed_with_data = node.seed_address.is_some() && sync.has_data;
-            is_seed_with_data || self.late_sources.contains(&node.id)
+    /// Returns whether a seed that has data has just completed its first sync.
+    fn has_copy_from_seed(&self, members: &MemberList, syncs: &InitialSyncs) -> bool {
+        members.nodes().any(|node| {
+            let is_unsynced_seed = node.seed_address.is_some() && !self.synced.contains(&node.id);
+            let sync = completed_sync(node.id, members, syncs);
+            is_unsynced_seed && sync.is_some_and(|sync| sync.has_data)
         })
     }
 

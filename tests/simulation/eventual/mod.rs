@@ -150,7 +150,7 @@ schedules! {
     late_copy::a_known_seed_is_still_awaited_after_a_restart: 1, 20;
     late_copy::a_small_sync_does_not_end_a_large_copy: 1, 20;
     late_copy::a_small_sync_does_not_replace_a_later_copy: 1, 20;
-    late_copy::a_fellow_receiver_does_not_end_a_late_copy: 1, 20;
+    late_copy::a_fellow_receiver_does_not_end_a_late_copy: 2, 20;
     late_copy::a_late_copy_outlasts_its_source: 2, 20;
     late_copy::a_seed_may_introduce_the_cluster_from_which_it_copies: 1, 20;
     late_copy::a_silent_seed_makes_no_node_wait_for_a_synced_member: 1, 20;

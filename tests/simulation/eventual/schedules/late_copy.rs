@@ -201,12 +201,16 @@ pub fn a_small_sync_does_not_replace_a_later_copy(cluster: &mut Cluster) {
 }
 
 /// B and C have given up on A without meeting. A introduces them, and crashes while it is copying
-/// to both. They have the same part, so a sync between them must not end the wait.
+/// to both. They have the same part, so a sync between them must not end the wait, even if it
+/// brings a key that a client has written.
 pub fn a_fellow_receiver_does_not_end_a_late_copy(cluster: &mut Cluster) {
     start_with_data_and_crash(cluster);
     cluster.add_node(Durable, &[A]);
     cluster.add_node(Durable, &[A]);
     cluster.run_for(12_000, 50);
+    if cluster.seed % 2 == 1 {
+        cluster.put(C, KEYS[0]);
+    }
 
     // Both find A before A can dial them.
     cluster.add_firewall(B, C);
