@@ -222,8 +222,8 @@ impl Bootstrap {
             return false;
         }
 
-        // Another source may finish first. As in any bootstrap, this node then goes on waiting for
-        // this one for as long as it stays connected.
+        // A seed may finish first. As in any bootstrap, this node then goes on waiting for this
+        // source for as long as it stays connected.
         if let Some(link_id) = members.link_for_node(node_id) {
             sources.syncs.set_awaited(link_id, Some(sender.run_id));
         }

@@ -114,9 +114,9 @@ impl LateCopy {
                 self.synced.insert(node.id);
             }
         }
+        self.late_sources.retain(|id| !self.synced.contains(id));
 
         // A source that is gone will never finish. Stop waiting once no member may have its data.
-        self.late_sources.retain(|id| !self.synced.contains(id));
         if self.unsynced(members).is_empty() {
             self.late_sources.clear();
         }
