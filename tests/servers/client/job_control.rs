@@ -20,6 +20,30 @@ const BLOCKING_COMMAND: &str = "WAIT 1 0";
 const STOPS: [Stop; 4] =
     [Stop::CtrlZAtPrompt, Stop::CtrlZDuringCommand, Stop::Signal("TSTP"), Stop::Signal("STOP")];
 
+/// Returns the output of `stty -g` without the flag `PENDIN`. The kernel of macOS sets that flag by
+/// itself when a terminal leaves raw mode. Linux prints no field names, so its output is unchanged.
+fn without_pending_input_flag(settings: &str) -> String {
+    const PENDIN: u64 = 0x2000_0000;
+
+    let mut fields = Vec::new();
+    for field in settings.split(':') {
+        if let Some(digits) = field.strip_prefix("lflag=") {
+            let flags = u64::from_str_radix(digits, 16).expect("the flags are hexadecimal");
+            fields.push(format!("lflag={:x}", flags & !PENDIN));
+        } else {
+            fields.push(field.to_string());
+        }
+    }
+    fields.join(":")
+}
+
+#[test]
+fn only_the_pending_input_flag_is_ignored_in_the_settings_of_macos() {
+    let settings = without_pending_input_flag("gfmt1:cflag=4b00:lflag=200005cb:oflag=3");
+
+    assert_eq!(settings, "gfmt1:cflag=4b00:lflag=5cb:oflag=3");
+}
+
 #[test]
 fn the_terminal_is_restored_however_the_client_ends() {
     let fixture = PromptFixture::new();
@@ -47,8 +71,8 @@ fn the_terminal_is_restored_however_the_client_ends() {
         }
         let shown = terminal.finish();
 
-        let settings_before = shown.lines().next();
-        let settings_after = shown.lines().last();
+        let settings_before = shown.lines().next().map(without_pending_input_flag);
+        let settings_after = shown.lines().last().map(without_pending_input_flag);
         assert_eq!(settings_before, settings_after, "{ending:?}: {shown:?}");
 
         let are_markers_off = shown.rfind(PASTE_MARKERS_OFF) > shown.rfind(PASTE_MARKERS_ON);
@@ -157,7 +181,7 @@ impl ShellWithClient {
         let shell = format!("exec env PS1=shell: HISTFILE=/dev/null {shell}");
         let mut terminal = Terminal::start_with_width(&shell, 200);
         terminal.wait_for("shell:");
-        let normal_settings = terminal.run_stty("-g");
+        let normal_settings = without_pending_input_flag(&terminal.run_stty("-g"));
 
         let pid_file = fixture.home.path().join("pid");
         let client = format!(
@@ -174,7 +198,7 @@ impl ShellWithClient {
 
     /// Returns whether the terminal has the settings that it had before the client started.
     fn is_terminal_normal(&self) -> bool {
-        self.terminal.run_stty("-g") == self.normal_settings
+        without_pending_input_flag(&self.terminal.run_stty("-g")) == self.normal_settings
     }
 
     /// Stops the client, and waits for the shell's prompt.
@@ -188,7 +212,10 @@ impl ShellWithClient {
             }
             Stop::Signal(name) => signal(self.client_pid, name),
         }
-        self.terminal.wait_for("Stopped");
+
+        // The shell reports the job by its number. The word after it is "Stopped" on Linux, but can
+        // be "Suspended" on macOS.
+        self.terminal.wait_for("[1]");
         self.terminal.wait_for("shell:");
     }
 

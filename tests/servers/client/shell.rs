@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::clients::{client_command, pipe};
 use super::mocks::start_mock_that_always_replies;
 use crate::common::{
-    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client,
+    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client, skip,
 };
 
 /// What a terminal shows during a session. The text after each `> ` is typed by the test.
@@ -62,6 +62,11 @@ fn the_prompt_matches_the_original_client() {
 /// The terminal silently drops the end of a long line, so the client would store half a value.
 #[test]
 fn a_line_truncated_by_the_terminal_is_not_executed() {
+    if !cfg!(target_os = "linux") {
+        skip("only Linux's terminal passes on the start of a line that is too long");
+        return;
+    }
+
     let server = Server::start(&[]);
     let mut terminal = Terminal::start_kvstore(&format!("client localhost {}", server.port));
 
