@@ -17,7 +17,7 @@ type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[test]
 fn directories_of_earlier_releases_open_with_all_data() {
-    const FORMATS: [&str; 8] = [
+    const FORMATS: [&str; 9] = [
         "format-1",
         "format-2",
         "format-2-040385f",
@@ -26,6 +26,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
         "format-2-c34e776",
         "format-2-4e93357",
         "format-2-7bcdfb7",
+        "format-2-a65cad4",
     ];
     // Each directory, and the file that lists what it must contain.
     const DIRECTORIES: [(&str, &str); 4] = [
@@ -56,7 +57,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
 #[test]
 fn raft_clusters_of_earlier_releases_open_with_all_data() {
     // Each format, and the first of the three consecutive ports that its directories name.
-    const CLUSTERS: [(&str, u16); 7] = [
+    const CLUSTERS: [(&str, u16); 8] = [
         ("format-2", 7310),
         ("format-2-040385f", 7510),
         ("format-2-bb227d6", 7610),
@@ -64,6 +65,7 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         ("format-2-c34e776", 7810),
         ("format-2-4e93357", 7910),
         ("format-2-7bcdfb7", 8110),
+        ("format-2-a65cad4", 8210),
     ];
 
     for (format, first_port) in CLUSTERS {
