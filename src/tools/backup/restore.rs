@@ -82,7 +82,7 @@ impl RestoreTarget {
             clock_ahead_ms,
             is_sharded: is_sharded(&server_info),
             outdated_version: find_outdated_version(&server_info),
-            restart_detector: RestartDetector::start(client, &server_info),
+            restart_detector: RestartDetector::start(client, &server_info)?,
             eviction_counter: EvictionCounter::new(client)?,
             router: SlotRouter::default(),
         })

@@ -189,7 +189,7 @@ impl MasterConnection {
     fn open(seed: &Client, address: &str) -> Result<MasterConnection> {
         let mut client = seed.connect_sibling(address)?;
         let server_info = info(&mut client, "server")?;
-        let restart_detector = RestartDetector::start(&mut client, &server_info);
+        let restart_detector = RestartDetector::start(&mut client, &server_info)?;
         let eviction_counter = EvictionCounter::new(&mut client)?;
         Ok(MasterConnection { client, restart_detector, eviction_counter })
     }

@@ -6,9 +6,11 @@
 //! | [`sources`] | Which servers have the keys? |
 //! | [`redis_cluster`] | Which master of a Redis Cluster has which keys? |
 //! | [`restarts`] | Has another server process taken over in the meantime? |
+//! | [`demotions`] | Has a Redis master become a replica, and discarded writes? |
 //! | [`server_info`] | What does the server report, and has it evicted keys? |
 //! | [`missing_keys`] | Which keys were left out, and why? |
 
+mod demotions;
 pub(super) mod missing_keys;
 pub(super) mod redis_cluster;
 pub(super) mod restarts;

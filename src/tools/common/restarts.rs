@@ -5,26 +5,52 @@
 //! `SET` gets its `OK`, although those keys are gone. Likewise, an export misses keys if a load
 //! balancer moves it to a node for which the cursor of its scan means something else.
 //!
-//! Each process reports a random *run id* in `INFO server`. The tools compare the first one with:
+//! Each process reports a random *run id* in `INFO server`. The tools read it:
 //!
-//! - that of every new connection, because the client may go from process A to B and back to A;
-//! - the last one, because a proxy can switch servers and keep the client's connection open.
+//! - on every new connection, because the client may go from process A to B and back to A;
+//! - at the end, because a proxy can switch servers and keep the client's connection open.
 //!
-//! So a client may reconnect to the same process any number of times without raising an alarm.
+//! ## Rules
+//!
+//! A change of process is reported only if it can have cost the tool keys.
+//!
+//! - A restore needs the last process to have the writes of each process that acknowledged any.
+//! - A scan needs the first process to have answered everything, including the checks at its end.
+//! - So a client may reconnect to the same process, and try servers that refuse it, any number of
+//!   times.
+//!
+//! A Redis master can also lose writes while it keeps running: see [`super::demotions`].
 //!
 //! ## What is left out
 //!
-//! A failover after the last check goes unnoticed. So does a Redis master that is demoted without a
-//! restart, unless it then refuses a write.
+//! A failover after the last check goes unnoticed.
 
+use super::demotions::ReplicationState;
 use super::server_info::{info, info_field, info_number, parse_info, reply_text};
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
+use crate::client::usage::ConnectionUse;
 use crate::client::{Client, Response};
 
 /// Watches one client from the tool's first request to its last.
 pub(crate) struct RestartDetector {
     first_process: ServerProcess,
+    /// The default, unless the first process is a Redis.
+    first_replication: ReplicationState,
+}
+
+/// The processes that a client has reached.
+struct ProcessHistory {
+    /// One item for each connection, in order.
+    visits: Vec<Visit>,
+    /// The process that answers now.
+    last_process: ServerProcess,
+}
+
+/// One connection, and the process that answered when it began.
+struct Visit {
+    process: ServerProcess,
+    usage: ConnectionUse,
 }
 
 /// What a server says about itself in `INFO server`.
@@ -46,83 +72,154 @@ impl ServerProcess {
         }
         ServerProcess { run_id, node_id }
     }
+
+    fn is_kvstore(&self) -> bool {
+        self.node_id.is_some()
+    }
 }
 
 impl RestartDetector {
     /// Starts to watch `client`, which has just fetched `server_info` with `INFO server`.
-    pub(crate) fn start(client: &mut Client, server_info: &str) -> RestartDetector {
-        client.record_reconnections();
-        RestartDetector { first_process: ServerProcess::parse(server_info) }
+    pub(crate) fn start(client: &mut Client, server_info: &str) -> Result<RestartDetector> {
+        client.record_connections(server_info);
+        let first_process = ServerProcess::parse(server_info);
+
+        let mut first_replication = ReplicationState::default();
+        if !first_process.is_kvstore() {
+            first_replication = ReplicationState::fetch(client)?;
+        }
+        Ok(RestartDetector { first_process, first_replication })
     }
 
-    /// Stops watching, and returns whether another process may have answered any request.
-    pub(crate) fn has_restarted(&self, client: &mut Client) -> Result<bool> {
-        Ok(!self.find_other_processes(client)?.is_empty())
+    /// Stops watching a client that has scanned the keys, and may have deleted some. Returns what
+    /// it may have missed, in words that continue "It is missing …".
+    pub(crate) fn find_scan_gap(&self, client: &mut Client) -> Result<Option<&'static str>> {
+        let history = ProcessHistory::take(client)?;
+
+        // Another process may lack keys, and the scan's cursor may not mean the same to it.
+        let has_moved = history.last_process != self.first_process
+            || !history.find_earlier_processes(ConnectionUse::Read).is_empty();
+        if has_moved {
+            return Ok(Some(
+                "any keys that were skipped when the server restarted, or when a new connection \
+                 led to another node: try again",
+            ));
+        }
+
+        if self.was_demoted_after_writes(&history, client)? {
+            return Ok(Some(
+                "any keys that came back when a replica took over from the server: try again on \
+                 the new master",
+            ));
+        }
+        Ok(None)
     }
 
     /// Stops watching, and fails if the server may lack a write that `client` has had acknowledged.
     pub(crate) fn check_no_writes_lost(&self, client: &mut Client) -> Result<()> {
-        let others = self.find_other_processes(client)?;
-        if others.is_empty() || self.have_kept_writes(&others, client)? {
-            return Ok(());
+        let history = ProcessHistory::take(client)?;
+
+        let writers = history.find_earlier_processes(ConnectionUse::Written);
+        if !writers.is_empty() && !has_writes_of(&history.last_process, &writers, client)? {
+            let message = "the server was restarted or replaced during the restore, and may have \
+                           lost the keys that were written before that; run the restore again";
+            return Err(Error::Fatal(message.into()));
         }
 
-        let message = "the server was restarted or replaced during the restore, and may have lost \
-                       the keys that were written before that; run the restore again";
-        Err(Error::Fatal(message.into()))
+        if self.was_demoted_after_writes(&history, client)? {
+            return Err(Error::Fatal(format!(
+                "a replica took over from the master {} during the restore, and may have lost the \
+                 keys that were written before that; run the restore again",
+                client.address()
+            )));
+        }
+        Ok(())
     }
 
-    /// Returns the processes that `client` has reached, and that may not be the first one.
-    fn find_other_processes(&self, client: &mut Client) -> Result<Vec<ServerProcess>> {
+    /// Returns whether the last process is a Redis that may have discarded the client's writes.
+    fn was_demoted_after_writes(
+        &self,
+        history: &ProcessHistory,
+        client: &mut Client,
+    ) -> Result<bool> {
+        let has_written = history.visits.iter().any(|visit| visit.usage == ConnectionUse::Written);
+        if !has_written || history.last_process.is_kvstore() {
+            return Ok(false);
+        }
+
+        // The earlier state of a process that the client has moved to is unknown.
+        let unknown = ReplicationState::default();
+        let is_first_process = history.last_process == self.first_process;
+        let earlier = if is_first_process { &self.first_replication } else { &unknown };
+
+        Ok(ReplicationState::fetch(client)?.may_have_discarded_writes(earlier))
+    }
+}
+
+impl ProcessHistory {
+    /// Ends the client's recording of its connections.
+    fn take(client: &mut Client) -> Result<ProcessHistory> {
         // This request may reconnect too, so it comes before the end of the recording.
         let last_process = ServerProcess::parse(&info(client, "server")?);
 
-        let mut others = Vec::new();
-        for reply in client.take_reconnections() {
-            let process = ServerProcess::parse(&parse_info(&reply)?);
+        let mut visits = Vec::new();
+        for connection in client.take_recorded_connections() {
+            let process = ServerProcess::parse(&parse_info(&connection.server_info)?);
+            visits.push(Visit { process, usage: connection.usage });
+        }
+        Ok(ProcessHistory { visits, last_process })
+    }
 
+    /// Returns the processes that have had at least `usage`, and that may not be the last one.
+    fn find_earlier_processes(&self, usage: ConnectionUse) -> Vec<&ServerProcess> {
+        let mut processes = Vec::new();
+        for (index, visit) in self.visits.iter().enumerate() {
             // If a server reports no run id, any new connection may lead to another process.
-            if process != self.first_process || process.run_id.is_none() {
-                others.push(process);
+            let has_reconnected = index + 1 < self.visits.len();
+            let is_unidentified = has_reconnected && visit.process.run_id.is_none();
+
+            let may_differ = is_unidentified || visit.process != self.last_process;
+            if may_differ && visit.usage >= usage {
+                processes.push(&visit.process);
             }
         }
+        processes
+    }
+}
 
-        if last_process != self.first_process {
-            others.push(last_process);
-        }
-        Ok(others)
+/// Returns whether `server`, to which `client` is connected, is known to have every write that the
+/// `writers` have acknowledged.
+fn has_writes_of(
+    server: &ServerProcess,
+    writers: &[&ServerProcess],
+    client: &mut Client,
+) -> Result<bool> {
+    // A Redis that has restarted from its append-only file looks like a promoted replica.
+    if !server.is_kvstore() {
+        return Ok(false);
     }
 
-    /// Returns whether the `others` are known to have the writes that came before them.
-    fn have_kept_writes(&self, others: &[ServerProcess], client: &mut Client) -> Result<bool> {
-        // A Redis that has restarted from its append-only file looks like a promoted replica.
-        let first_id = &self.first_process.node_id;
-        if first_id.is_none() || others.iter().any(|process| process.node_id.is_none()) {
-            return Ok(false);
-        }
-
-        let is_same_directory = others.iter().all(|process| process.node_id == *first_id);
-        if is_same_directory {
-            return Ok(true);
-        }
-
-        // Raft replicates a write before it acknowledges it. Eventual mode does so afterwards.
-        let replication = info(client, "replication")?;
-        let voters = info_number(&replication, "raft_voters")?;
-        let is_raft_cluster = voters.is_some_and(|voters| voters > 1);
-        if !is_raft_cluster {
-            return Ok(false);
-        }
-
-        // The address may have moved here from a standalone node, or from another cluster.
-        let mut member_ids = list_other_members(client)?;
-        member_ids.extend(info_field(&replication, "node_id").map(str::to_string));
-
-        let is_member = |process: &ServerProcess| {
-            process.node_id.as_ref().is_some_and(|id| member_ids.contains(id))
-        };
-        Ok(is_member(&self.first_process) && others.iter().all(is_member))
+    let is_same_directory = writers.iter().all(|writer| writer.node_id == server.node_id);
+    if is_same_directory {
+        return Ok(true);
     }
+
+    // Raft replicates a write before it acknowledges it. Eventual mode does so afterwards.
+    let replication = info(client, "replication")?;
+    let voters = info_number(&replication, "raft_voters")?;
+    let is_raft_cluster = voters.is_some_and(|voters| voters > 1);
+    if !is_raft_cluster {
+        return Ok(false);
+    }
+
+    // The address may have moved here from a standalone node, or from another cluster.
+    let mut member_ids = list_other_members(client)?;
+    member_ids.extend(info_field(&replication, "node_id").map(str::to_string));
+
+    let is_member = |process: &ServerProcess| {
+        process.node_id.as_ref().is_some_and(|id| member_ids.contains(id))
+    };
+    Ok(is_member(server) && writers.iter().all(|writer| is_member(writer)))
 }
 
 /// Returns the node ids of the other members of the server's Raft cluster, even if they are down.

@@ -36,7 +36,7 @@ impl KeySources {
         let mut sources = KeySources { servers: Vec::new(), gaps: Vec::new() };
 
         let server_info = info(&mut seed, "server")?;
-        let mut seed = KeySource::new(seed, &server_info);
+        let mut seed = KeySource::new(seed, &server_info)?;
         if is_sharded(&server_info) {
             sources.add_masters(seed)?;
         } else {
@@ -100,26 +100,22 @@ impl KeySources {
 
 impl KeySource {
     /// `server_info` is the `INFO server` that `client` has just fetched.
-    fn new(mut client: Client, server_info: &str) -> KeySource {
-        let restart_detector = RestartDetector::start(&mut client, server_info);
-        KeySource { client, restart_detector, master: None }
+    fn new(mut client: Client, server_info: &str) -> Result<KeySource> {
+        let restart_detector = RestartDetector::start(&mut client, server_info)?;
+        Ok(KeySource { client, restart_detector, master: None })
     }
 
     fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
         let mut client = seed.connect_sibling(address)?;
         let server_info = info(&mut client, "server")?;
 
-        let mut server = KeySource::new(client, &server_info);
+        let mut server = KeySource::new(client, &server_info)?;
         server.master = describe_self(&mut server.client)?;
         Ok(server)
     }
 
     fn check_after_scan(&mut self) -> Result<Option<String>> {
-        // The client reconnects by itself. Another process may lack keys, and the scan's cursor may
-        // not mean the same to it.
-        if self.restart_detector.has_restarted(&mut self.client)? {
-            let gap = "any keys that were skipped when the server restarted, or when a new \
-                       connection led to another node: try again";
+        if let Some(gap) = self.restart_detector.find_scan_gap(&mut self.client)? {
             return Ok(Some(gap.into()));
         }
 

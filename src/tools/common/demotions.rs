@@ -1,0 +1,103 @@
+//! Notices that a Redis master has become a replica, and may have discarded writes.
+//!
+//! Redis replicates a write after acknowledging it. Suppose that master A acknowledges a thousand
+//! keys while its replica B is cut off, and B is then promoted. A keeps running with the same run
+//! id, but it is *demoted*: it replaces its data with a copy of B's, which lacks those keys.
+//!
+//! A planned failover loses nothing, because B first catches up. The *replication id*, which names
+//! a history of writes, tells the two cases apart. A promoted replica starts a new history. If that
+//! history continues all of A's, then A keeps its data, and reports its old id as the previous one.
+//! A full copy erases the previous id instead.
+//!
+//! ## What is left out
+//!
+//! Redis remembers one previous id. So two planned failovers in a row count as a possible loss.
+
+use super::server_info::{info, info_field};
+use crate::base::error::Result;
+use crate::client::Client;
+
+/// What a Redis server says about itself in `INFO replication`.
+#[derive(Default)]
+pub(super) struct ReplicationState {
+    is_replica: bool,
+    is_link_up: bool,
+    is_writable_replica: bool,
+    id: Option<String>,
+    previous_id: Option<String>,
+}
+
+impl ReplicationState {
+    pub(super) fn fetch(client: &mut Client) -> Result<ReplicationState> {
+        Ok(ReplicationState::parse(&info(client, "replication")?))
+    }
+
+    fn parse(section: &str) -> ReplicationState {
+        // An id that consists of zeros stands for none.
+        let previous_id =
+            info_field(section, "master_replid2").filter(|id| id.bytes().any(|byte| byte != b'0'));
+
+        ReplicationState {
+            is_replica: info_field(section, "role") == Some("slave"),
+            is_link_up: info_field(section, "master_link_status") == Some("up"),
+            is_writable_replica: info_field(section, "slave_read_only") == Some("0"),
+            id: info_field(section, "master_replid").map(str::to_string),
+            previous_id: previous_id.map(str::to_string),
+        }
+    }
+
+    /// Returns whether the server may have discarded a write that it has acknowledged since it was
+    /// in the `earlier` state.
+    pub(super) fn may_have_discarded_writes(&self, earlier: &ReplicationState) -> bool {
+        // The user has chosen to write to a replica, so the role says nothing about a failover.
+        if earlier.is_writable_replica {
+            return false;
+        }
+
+        let continues_history = self.previous_id.is_some() && self.previous_id == earlier.id;
+        if self.is_replica {
+            // Until the link is up, the replica does not know whether it needs a full copy.
+            return !continues_history || !self.is_link_up;
+        }
+
+        // A master may have been demoted and then promoted again.
+        let was_promoted = self.previous_id.is_some() && self.previous_id != earlier.previous_id;
+        was_promoted && !continues_history
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_fields(fields: &str) -> ReplicationState {
+        ReplicationState::parse(&fields.replace(' ', "\r\n"))
+    }
+
+    #[test]
+    fn a_master_keeps_its_writes_only_while_its_history_continues() {
+        let earlier = parse_fields("role:master master_replid:a master_replid2:9");
+
+        for (fields, may_have_discarded) in [
+            ("role:master master_replid:a master_replid2:9", false),
+            // A master takes a new id when it has had no replica for a while.
+            ("role:master master_replid:b master_replid2:000", false),
+            ("role:master master_replid:b master_replid2:a", false),
+            ("role:master master_replid:c master_replid2:b", true),
+            ("role:slave master_link_status:up master_replid:b master_replid2:a", false),
+            ("role:slave master_link_status:up master_replid:b master_replid2:000", true),
+            ("role:slave master_link_status:down master_replid:b master_replid2:a", true),
+            ("role:slave master_link_status:up slave_read_only:0", true),
+        ] {
+            let state = parse_fields(fields);
+            assert_eq!(state.may_have_discarded_writes(&earlier), may_have_discarded, "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_replica_that_accepted_writes_from_the_start_was_not_demoted() {
+        let replica = parse_fields("role:slave master_link_status:up slave_read_only:0");
+
+        assert!(!replica.may_have_discarded_writes(&replica));
+    }
+}
