@@ -31,11 +31,26 @@ pub(crate) fn is_sharded(server_info: &str) -> bool {
 /// Like a redirect, the *slot map* has the addresses that clients are meant to use. `CLUSTER NODES`
 /// has the internal ones, and also lists nodes that are long gone.
 pub(crate) fn list_masters(client: &mut Client) -> Result<BTreeSet<String>> {
-    let own_id = client.request_checked(&[b"CLUSTER", b"MYID"])?;
+    let own_id = Response::Bulk(fetch_own_id(client)?.into());
     let slot_map = client.request_checked(&[b"CLUSTER", b"SLOTS"])?;
 
     let masters = parse_slot_map(&slot_map, &own_id, client.address());
     masters.ok_or_else(|| unexpected_reply_error(b"CLUSTER SLOTS", &slot_map))
+}
+
+/// Asks a node for its id. `CLUSTER MYID` would be shorter, but some managed services block it.
+fn fetch_own_id(client: &mut Client) -> Result<String> {
+    let reply = client.request_checked(&[b"CLUSTER", b"NODES"])?;
+
+    for line in reply_text(b"CLUSTER NODES", &reply)?.lines() {
+        let fields: Vec<&str> = line.split(' ').collect();
+        if let [id, _address, flags, ..] = fields.as_slice()
+            && flags.split(',').any(|flag| flag == "myself")
+        {
+            return Ok(id.to_string());
+        }
+    }
+    Err(unexpected_reply_error(b"CLUSTER NODES", &reply))
 }
 
 /// Parses a list of `[first slot, last slot, [host, port, id, ...], replica...]`, which the node at

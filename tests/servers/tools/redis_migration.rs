@@ -274,7 +274,8 @@ fn data_moves_into_a_redis_cluster_and_back_in_ci() {
     restore(masters[1].port(), &backup).expect(0, "", "keys written: 300 (replaced: 300)…");
     assert!(masters.iter().all(|master| master.count_keys() > 0));
 
-    // An export from any master has the keys of all.
+    // An export from any master has the keys of all, even if a managed service blocks `MYID`.
+    masters[2].request("ACL SETUSER default -cluster|myid");
     let (server, mut connection) = start_and_connect(&[]);
     let exported = export_from(masters[2].port()).success();
     restore(server.port, exported).success();
