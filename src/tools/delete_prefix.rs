@@ -46,7 +46,11 @@ struct PrefixDeletion<'a> {
 
 impl PrefixDeletion<'_> {
     /// Returns a description of each group of keys that the scan may have missed.
-    fn delete_everywhere(&mut self, client: Client) -> Result<Vec<String>> {
+    fn delete_everywhere(&mut self, mut client: Client) -> Result<Vec<String>> {
+        // A scan cannot move to another server, so let a read fail over before the scan begins. If
+        // every server refuses the read, the scan reports why.
+        client.request(&[b"DBSIZE"])?;
+
         let mut sources = KeySources::find(client)?;
 
         let mut gaps = Vec::new();
