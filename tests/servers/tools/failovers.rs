@@ -1,11 +1,15 @@
 //! A restore whose connection is replaced succeeds only if the server is known to have the keys
 //! that were written before. A load balancer stands for an address that moves to another server.
+//! The same holds if a Redis master becomes a replica while the connection stays open.
 
-use std::io::Write;
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+
+use kvstore::client::Response;
 
 use crate::common::{
-    LoadBalancer, Node, Output, RaftCluster, Redis, encode_pipeline, have_redis, kvstore, lines_of,
-    require, spawn,
+    LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, encode_pipeline, have_redis,
+    kvstore, lines_of, listen, require, run_client, spawn, wait_until,
 };
 
 const MAY_HAVE_LOST_KEYS: &str = "…may have lost the keys…run the restore again\n";
@@ -73,6 +77,100 @@ fn a_restore_fails_if_a_raft_cluster_takes_over_from_a_node_outside_it() {
 
     from_outside.expect(1, "", MAY_HAVE_LOST_KEYS);
     via_outside.expect(1, "", MAY_HAVE_LOST_KEYS);
+}
+
+#[test]
+fn a_restore_may_leave_a_server_that_has_accepted_no_write() {
+    let node = Node::memory().start();
+    let first = Node::memory().start();
+    let balancer = LoadBalancer::start(&[first.port, node.port]);
+    let mut client = spawn(&mut kvstore(format!("client 127.0.0.1:{}", balancer.port)));
+    let mut input = client.stdin.take().unwrap();
+    let mut replies = lines_of(client.stdout.take());
+
+    // An expiry time of zero is invalid.
+    input.write_all(&encode_pipeline("SET refused v EX 0; ECHO sent")).unwrap();
+    assert_eq!(replies.next().unwrap(), "Response: sent");
+    balancer.disconnect();
+    input.write_all(&encode_pipeline("SET accepted v")).unwrap();
+    drop(input);
+
+    let output = Output::wait_for(client);
+    output.expect(1, "", "…keys written: 1 …not written: 1 key, 'refused'…");
+    assert!(!output.stderr.contains("may have lost"), "{}", output.stderr);
+}
+
+#[test]
+fn deleting_a_prefix_may_leave_a_server_that_refuses_the_scan() {
+    let refusing_port = listen(refuse_all_but_info);
+    let node = Node::memory().start();
+    node.connect().check("MSET a1 v a2 v b v -> +OK");
+
+    let options = format!("--also 127.0.0.1:{} --delete-prefix a", node.port);
+
+    run_client(refusing_port, &options).expect(0, "2\n", "");
+}
+
+#[test]
+fn a_restore_fails_if_its_redis_is_demoted_and_discards_the_keys() {
+    require!(have_redis());
+    let master = Redis::start(&[]);
+    let successor = Redis::start(&["--repl-diskless-sync", "no"]);
+    let mut connection = RawConnection::connect(master.port);
+
+    let output = restore_one_key_and_then(master.port, || {
+        connection.check(&format!("REPLICAOF 127.0.0.1 {} -> +OK", successor.port));
+        wait_until("the copy is complete", || connection.info("master_link_status") == "up");
+    });
+
+    connection.check("EXISTS key -> :0");
+    output.expect(1, "", MAY_HAVE_LOST_KEYS);
+}
+
+#[test]
+fn a_restore_survives_a_planned_failover_of_redis() {
+    require!(have_redis());
+    let master = Redis::start(&["--repl-diskless-sync", "no"]);
+    let successor = Redis::start(&["--replicaof", "127.0.0.1", &master.port.to_string()]);
+    let mut connection = RawConnection::connect(master.port);
+    let mut to_successor = RawConnection::connect(successor.port);
+    wait_until("the replica is in sync", || to_successor.info("master_link_status") == "up");
+
+    let output = restore_one_key_and_then(master.port, || {
+        connection.check("FAILOVER -> +OK");
+        wait_until("the failover ends", || {
+            connection.info("master_failover_state") == "no-failover"
+        });
+        wait_until("the link is up", || connection.info("master_link_status") == "up");
+    });
+
+    to_successor.check("EXISTS key -> :1");
+    output.expect(0, "", "keys written: 1 …");
+}
+
+/// Acts as a node that is cut off from its cluster.
+fn refuse_all_but_info(stream: TcpStream) {
+    let mut stream = BufReader::new(stream);
+
+    while let Ok(Response::Array(args)) = Response::read(&mut stream) {
+        let is_info = args[0].to_string() == "INFO";
+        let reply = if is_info { "$8\r\nrun_id:1\r\n" } else { "-CLUSTERDOWN no leader\r\n" };
+        let _ = stream.get_mut().write_all(reply.as_bytes());
+    }
+}
+
+/// Runs a restore that ends only after the server has stored a key and `event` has returned.
+fn restore_one_key_and_then(port: u16, event: impl FnOnce()) -> Output {
+    let mut client = spawn(&mut kvstore(format!("client 127.0.0.1:{port}")));
+    let mut input = client.stdin.take().unwrap();
+    let mut replies = lines_of(client.stdout.take());
+
+    input.write_all(&encode_pipeline("SET key v; ECHO sent")).unwrap();
+    assert_eq!(replies.next().unwrap(), "Response: sent");
+    event();
+
+    drop(input);
+    Output::wait_for(client)
 }
 
 /// Runs one restore that writes a key to each of `ports` in turn, each on a new connection.
