@@ -5,7 +5,7 @@
 //! lack its keys. To tell the two apart, a tool needs to know what each connection was used for.
 
 use super::Response;
-use super::session::is_retryable;
+use crate::command::find_command;
 
 /// What a server has done for the client on one connection. Each level includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,7 +13,7 @@ pub(crate) enum ConnectionUse {
     /// It has refused every request, or has got none.
     Unused,
     Read,
-    /// It has acknowledged a request that may have changed its data.
+    /// It has acknowledged a write.
     Written,
 }
 
@@ -35,7 +35,7 @@ impl RecordedConnection {
             return;
         }
 
-        let name = String::from_utf8_lossy(request[0]).to_uppercase();
-        self.usage = if is_retryable(&name) { ConnectionUse::Read } else { ConnectionUse::Written };
+        let has_written = find_command(request[0]).is_some_and(|spec| spec.writes);
+        self.usage = if has_written { ConnectionUse::Written } else { ConnectionUse::Read };
     }
 }
