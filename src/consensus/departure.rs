@@ -9,6 +9,10 @@
 //! may be waiting. A follower only has its own clients. A leader also has to
 //! [resign](crate::raft::resignation), and to keep refusing until each follower has turned away.
 //!
+//! A read of an expired key counts as a write here, because the leader has to append a delete. On a
+//! stopping leader, such a read fails with `CLUSTERDOWN`, or goes to the successor if the leader
+//! has already resigned.
+//!
 //! A leader that removes itself refuses writes from the moment it appends its removal, and resigns
 //! when that entry is committed. If it is then stopped, it finishes the remaining duties.
 //!

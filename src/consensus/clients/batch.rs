@@ -197,6 +197,12 @@ impl ClientBatch {
                 }
                 return into_results(result);
             }
+
+            // A stopping leader may never get a successor. Waiting for one could fail the whole
+            // batch, and put its earlier writes in doubt, so refuse this request on its own.
+            if self.driver.is_stopping() {
+                return Err(self.refusals.unavailable_error(kind));
+            }
         }
 
         // No leader will take this write from a removed node. Refuse it on its own, because failing
@@ -214,7 +220,7 @@ impl ClientBatch {
     }
 
     /// Evaluates a request, and adds its writes to the open entry. Returns `None`, and changes
-    /// nothing, if this node has just stepped down or has too many unapplied entries.
+    /// nothing, if this node has just stepped down, is leaving, or has too many unapplied entries.
     fn propose_as_leader(&self, request: &AtomicRequest) -> Option<Proposed> {
         self.driver.with_store_replica(|store_replica| {
             if !store_replica.can_accept_proposals() {

@@ -30,7 +30,8 @@ pub(crate) fn is_large_mset(request: &AtomicRequest) -> bool {
 }
 
 /// Builds the entry for a request that [`is_large_mset`], and appends it as soon as the leader has
-/// room. Returns `None`, and changes nothing, if this node steps down or `deadline` passes first.
+/// room. Returns `None`, and changes nothing, if this node steps down, begins to stop, or reaches
+/// `deadline` first.
 pub(crate) fn propose(
     driver: &Driver,
     request: &AtomicRequest,
@@ -38,7 +39,7 @@ pub(crate) fn propose(
 ) -> Option<Proposed> {
     let mut entry = build_entry(request)?;
 
-    while driver.is_ready_leader() && !driver.must_give_up(deadline) {
+    while driver.is_ready_leader() && !driver.is_stopping() && !driver.must_give_up(deadline) {
         let proposed = driver.with_store_replica(|store_replica| {
             if !store_replica.can_accept_proposals() {
                 return None;

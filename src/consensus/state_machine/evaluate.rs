@@ -115,11 +115,16 @@ impl StoreReplica {
 
     /// Whether this node is a ready leader, and has room for more writes.
     ///
-    /// A leader that is removing itself accepts none. It resigns as soon as the removal is
-    /// committed, and would never learn what has become of a later entry.
+    /// A leader that is leaving accepts no proposal, not even the delete of an expired key:
+    ///
+    /// - If it is stopping, it resigns once its followers have the whole log. They might never
+    ///   catch up with a log that keeps growing.
+    /// - If it is removing itself, it resigns as soon as the removal is committed. It would never
+    ///   learn what has become of a later entry.
     pub(crate) fn can_accept_proposals(&self) -> bool {
         let has_room = self.unapplied.bytes < UNAPPLIED_BYTES_MAX;
-        self.raft.is_ready_leader() && has_room && !self.raft.is_removed()
+        let is_leaving = self.is_stopping || self.raft.is_removed();
+        self.raft.is_ready_leader() && has_room && !is_leaving
     }
 }
 

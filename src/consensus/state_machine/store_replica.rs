@@ -29,12 +29,20 @@ pub struct StoreReplica {
     /// has ended. [`StoreReplica::open_entry`] tells them apart.
     open_entry: Option<OpenEntry>,
     pub(super) unapplied: UnappliedEntries,
+    /// Whether a graceful stop has begun.
+    pub(super) is_stopping: bool,
 }
 
 impl StoreReplica {
     /// Takes charge of a replica that has just been created.
     pub fn new(raft: Replica) -> Self {
-        StoreReplica { raft, open_entry: None, unapplied: UnappliedEntries::default() }
+        let unapplied = UnappliedEntries::default();
+        StoreReplica { raft, open_entry: None, unapplied, is_stopping: false }
+    }
+
+    /// Refuses all further proposals. The open entry keeps its writes, and is sealed as usual.
+    pub(crate) fn mark_stopping(&mut self) {
+        self.is_stopping = true;
     }
 
     /// Returns the open entry, provided that the leadership in which it was opened still lasts.

@@ -9,7 +9,10 @@ use super::clients::{
 };
 use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
+use crate::command::operation::{Mutation, Operation, ResultKind};
 use crate::consensus::departure::Duty;
+use crate::consensus::state_machine::evaluate::OPEN_ENTRY_BYTES_MAX;
+use crate::consensus::state_machine::request::AtomicRequest;
 use crate::peers::messages::raft_messages::ForwardReply;
 use crate::raft::resignation::{HUNG_AFTER_MS, QUIET_AFTER_REPLY_MS};
 use crate::raft::{Replica, RequestVoteReply};
@@ -82,6 +85,67 @@ fn a_leader_resigns_once_a_majority_without_it_has_its_whole_log() {
     link_to_2.accept_append();
     assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
     assert!(!is_leader(&leader));
+}
+
+/// Stores a value that has long expired. Returns the request with which a read has it deleted.
+fn store_expired_key(node: &TestNode) -> AtomicRequest<'static> {
+    let version = Version::default();
+    let expired = Record { version, key: b"expired", value: Some(b"1"), expiry_ms: Some(1) };
+    node.consensus.applier.store().apply_record(&expired);
+
+    let mutations = vec![Mutation::Key(Operation::read(b"expired", ResultKind::Flag))];
+    AtomicRequest { mutations, ..AtomicRequest::default() }
+}
+
+/// If the log kept growing, a distant follower would never have all of it.
+#[test]
+fn a_stopping_leader_appends_nothing_and_resigns() {
+    let (leader, _links) = leader_with_two_followers();
+    let expiry_check = store_expired_key(&leader);
+    leader.consensus.driver.mark_stopping();
+
+    for request in [expiry_check, set_request(b"k")] {
+        let result = leader.consensus.new_batch().write(&request);
+        assert_fails_with(result.map(|_| ()), "stopping: ask another node");
+    }
+    let reply = leader.request(2, forwarded_write()).expect("answered");
+    assert!(matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. })), "{reply:?}");
+
+    assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
+}
+
+/// The earlier write is still in the open entry when the stop begins.
+#[test]
+fn a_stopping_leader_refuses_a_request_without_failing_the_earlier_writes_of_its_batch() {
+    let (leader, mut links) = leader_with_two_followers();
+    let expiry_check = store_expired_key(&leader);
+    let mut batch = leader.consensus.new_batch();
+    batch.write(&set_request(b"earlier")).expect("the node is the leader");
+    leader.consensus.driver.mark_stopping();
+
+    assert_fails_with(batch.write(&expiry_check).map(|_| ()), "stopping: ask another node");
+
+    assert_eq!(advance(&leader), Some(Duty::ReplicateLog));
+    for link in &mut links {
+        link.accept_append();
+    }
+    finish(&leader, batch).result().expect("the earlier write is committed");
+}
+
+/// A large `MSET` otherwise waits until the leader has room for it.
+#[test]
+fn a_stopping_leader_refuses_a_large_mset_without_waiting() {
+    let (leader, _links) = leader_with_two_followers();
+    leader.consensus.driver.mark_stopping();
+    let deadline = leader.consensus.forwarder.request_deadline();
+
+    let value = vec![0; OPEN_ENTRY_BYTES_MAX];
+    let mutations = vec![Mutation::Key(Operation::put(b"k", &value))];
+    let request = AtomicRequest { mutations, ..AtomicRequest::default() };
+    let result = leader.consensus.new_batch().write(&request);
+
+    assert_fails_with(result.map(|_| ()), "stopping: ask another node (not stored)");
+    assert!(!leader.consensus.driver.must_give_up(deadline), "the request has timed out");
 }
 
 /// A resigned leader can start no read round.
