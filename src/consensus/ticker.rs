@@ -132,7 +132,8 @@ impl Ticker {
         }
     }
 
-    /// Tells the replica whether the disk has failed, is stalled, or is healthy (again).
+    /// Tells the replica whether the disk has failed, is stalled, or is healthy (again), and how
+    /// much of the WAL is durable.
     pub(super) fn update_disk_health(&mut self) {
         let is_stalled = self.detect_disk_stall();
 
@@ -140,7 +141,15 @@ impl Ticker {
         if failure.is_none() && is_stalled {
             failure = Some(format!("the disk has been stalled for {DISK_STALL_TIMEOUT_MS} ms"));
         }
-        self.driver.change_replica(|replica| replica.set_disk_failure(failure));
+
+        // A snapshot or the thread `log-sync` can make entries durable too, and neither tells the
+        // replica. The thread `raft-log` is not woken then, because it has nothing left to write.
+        let durable_position = self.driver.wal().persisted_position();
+
+        self.driver.change_replica(|replica| {
+            replica.set_disk_failure(failure);
+            replica.mark_durable(durable_position);
+        });
     }
 
     /// Records any progress of the disk, and returns whether there has been none for too long. A

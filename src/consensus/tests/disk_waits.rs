@@ -6,7 +6,7 @@
 use super::clients::{finish, set_request, write};
 use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
 use super::*;
-use crate::raft::RequestVoteReply;
+use crate::raft::{Replica, RequestVoteReply};
 
 /// Returns what the node recovers after each of several ways in which the power could fail now.
 fn states_after_power_loss(disk: &ModelDisk) -> Vec<PersistentState> {
@@ -110,6 +110,29 @@ fn a_leader_counts_its_own_copy_only_once_that_is_on_disk() {
 
     consensus.driver.seal_and_persist();
     late_client.result().expect("two disks have the late write");
+}
+
+/// The entry's own fsync fails, and a snapshot saves it later. No leader is there to send an
+/// AppendEntries, after which the node would look at its WAL again.
+#[test]
+fn an_entry_that_a_snapshot_has_saved_counts_as_durable() {
+    let disk = ModelDisk::default();
+    let (node, _) = elected_leader(&disk);
+    let driver = &node.consensus.driver;
+    disk.set_faults(failing_fsync());
+    write(&node, b"k", &mut node.consensus.new_batch());
+    let last = driver.inspect_replica(|replica| replica.log().last());
+
+    node.consensus.new_ticker().update_disk_health();
+    assert_eq!(driver.inspect_replica(Replica::durable_index), last.index - 1);
+
+    disk.set_faults(Faults::default());
+    node.heal().expect("the disk is healthy again");
+
+    assert_eq!(driver.inspect_replica(Replica::durable_index), last.index);
+    for state in states_after_power_loss(&disk) {
+        assert_eq!(last_id(&state.entries), last);
+    }
 }
 
 #[test]
