@@ -85,7 +85,12 @@ impl Creation {
 
         let is_created = self.append_first_entry(&[(self.driver.id(), address)]);
         assert!(is_created, "a leader has reached this node before it was started");
-        self.driver.persist_hard_state()
+        self.driver.persist_hard_state()?;
+
+        // Until the entry is applied, an export has to assume that it holds a write.
+        self.driver.persist_log()?;
+        self.driver.change_replica(Replica::commit_as_only_member);
+        Ok(())
     }
 
     /// Lets this node create a cluster together with others, as `--bootstrap-expect count` does.

@@ -47,6 +47,7 @@ impl SecondClusterGuard {
     pub(crate) fn handle_restart(&self) {
         if self.is_alone_and_unused() {
             self.driver.change_replica(Replica::delay_first_election);
+            self.driver.change_replica(Replica::commit_as_only_member);
         }
     }
 
