@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::{patch_third_store, read_book_file};
+use super::{Compiler, patch_third_store, read_book_file};
 use crate::common::{Output, have, repository, require, run};
 
 /// A checkout with only the sources. Its name contains a space, to test the script's quoting.
@@ -267,6 +267,25 @@ fn a_correct_raft_with_other_choices_passes_every_stage() {
     }
 }
 
+/// These variants come close to violating Reported Match and Majority Commit. One adds a field, so
+/// it cannot be copied into the gaps.
+#[test]
+#[ignore = "compiles two simulations"]
+fn an_eager_follower_and_a_lazy_leader_pass_the_stages_with_a_log() {
+    require!(have("patch", "patch"));
+    let compiler = Compiler::with_opt_level(1);
+
+    for variant in ["eager-follower", "lazy-leader"] {
+        let store = patch_third_store(&format!("tests/exercises/{variant}.patch"));
+        let mut simulation = Command::new(compiler.compile_simulation(&store));
+        simulation.env_remove("SEED").env("SEEDS", "2000");
+
+        for stage in ["2", "3", "4"] {
+            run(simulation.env("STAGE", stage), "").success();
+        }
+    }
+}
+
 #[test]
 #[ignore = "compiles a simulation"]
 fn a_solution_in_an_earlier_copy_still_passes_in_ci() {
@@ -319,6 +338,31 @@ fn a_story_ends_at_the_event_that_breaks_a_rule_of_figure_2_in_ci() {
     for (mistake, stage, ending) in cases {
         Learner::solve_with_mistake(mistake).assert_fails(stage, &format!("…{ending}.\n"));
     }
+}
+
+/// Two of four nodes overlap with any three voters, so this mistake breaks no guarantee.
+#[test]
+#[ignore = "compiles a simulation"]
+fn a_leader_that_commits_with_half_of_the_nodes_fails() {
+    let upper_median =
+        ("match_indexes[self.majority() - 1]", "match_indexes[self.peers.len() / 2]");
+
+    let report = "…Majority Commit is violated: … in only 2 of 4 logs.\n…#majority-commit.\n";
+    Learner::solve_with_mistake(upper_median).assert_fails(2, report);
+}
+
+/// The story must end at the false reply, not in a calm period that is stuck because of it.
+#[test]
+#[ignore = "compiles a simulation"]
+fn a_follower_that_overlooks_a_conflict_fails_at_its_reply() {
+    let checks_only_the_first_entry = (
+        "if self.contains(EntryId { index, term: entry.term }) {",
+        "if self.contains(EntryId { index, term: entry.term })
+            || (index > prev_log.index + 1 && index <= self.last_index()) {",
+    );
+
+    let report = "…, match index 2)\n\nReported Match is violated: …#reported-match.\n";
+    Learner::solve_with_mistake(checks_only_the_first_entry).assert_fails(2, report);
 }
 
 #[test]
@@ -410,10 +454,14 @@ fn a_raft_that_is_safe_but_of_no_use_fails() {
 fn the_last_two_stages_find_mistakes_that_the_stage_before_cannot() {
     require!(have("patch", "patch"));
 
-    for (mistake, stage) in [("5-eager-truncation", 3), ("7-forgotten-entries", 4)] {
+    let cases = [
+        ("5-eager-truncation", 3, "Majority Commit"),
+        ("7-forgotten-entries", 4, "^ The promise that will be broken: …Leader Completeness"),
+    ];
+    for (mistake, stage, ending) in cases {
         let learner = Learner::solve(&third_store_with_mistake(mistake));
         learner.assert_passes(stage - 1);
-        learner.assert_fails(stage, "Seed …^ The promise that will be broken: … is violated: …");
+        learner.assert_fails(stage, &format!("Seed …{ending} is violated: …"));
     }
 }
 
