@@ -17,8 +17,8 @@
 //!
 //! This module does no I/O. Its functions take command names in upper case.
 
-use super::Response;
 use super::settings::ConnectionSettings;
+use super::{Response, should_try_next_server};
 use crate::base::error::{Error, OUTCOME_UNKNOWN, Result};
 use crate::command::find_command;
 
@@ -277,9 +277,11 @@ impl SessionState {
     }
 
     /// Updates the state after a pipeline, which may write but leaves no transaction open.
-    pub(super) fn after_pipeline(&mut self, requests: &[Vec<&[u8]>]) {
-        for args in requests {
-            self.record_if_write(args[0]);
+    pub(super) fn after_pipeline(&mut self, requests: &[Vec<&[u8]>], replies: &[Response]) {
+        for (args, reply) in requests.iter().zip(replies) {
+            if !should_try_next_server(reply) {
+                self.record_if_write(args[0]);
+            }
         }
     }
 
@@ -299,7 +301,7 @@ impl SessionState {
     }
 
     fn record_if_write(&mut self, name: &[u8]) {
-        if find_command(name).is_some_and(|spec| spec.writes) {
+        if is_write(name) {
             self.has_written = true;
             if self.lost_writes == LossState::Reported {
                 self.lost_writes = LossState::Intact;
@@ -323,6 +325,11 @@ impl OpenTransaction {
         }
         self.queued_count += 1;
     }
+}
+
+/// Returns whether a command is known to change keys.
+pub(super) fn is_write(name: &[u8]) -> bool {
+    find_command(name).is_some_and(|spec| spec.writes)
 }
 
 /// Returns whether a command runs a Lua script, which can write and then return any error.

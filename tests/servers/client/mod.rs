@@ -4,6 +4,7 @@
 //!
 //! - The builder and the typed methods do what they say, and errors have a type: `library.rs`.
 //! - A request moves on to the next server, but a write is never executed twice: `failover.rs`.
+//! - A refused request or batch tries every address, and a batch keeps its order: `refusals.rs`.
 //! - A silent server counts as lost, and a slow one does not: `timeouts.rs`.
 //! - The client stays authenticated, and never shows its password: `passwords.rs`.
 //! - Whenever a connection breaks, its settings survive and its transaction has no effect:
@@ -35,6 +36,7 @@ mod piped_input;
 mod prompt;
 mod prompt_fixture;
 mod random_sessions;
+mod refusals;
 mod run_scripts;
 mod shell;
 mod timeouts;

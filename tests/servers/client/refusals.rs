@@ -1,0 +1,185 @@
+//! A request or a batch that a server refuses tries every address, and a batch keeps its order.
+//!
+//! A [`RefusingProxy`] in front of a real server stands for a node of a cluster: it shares its data
+//! with the other addresses, and refuses the requests that a test chooses.
+
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use kvstore::client::{Client, Response};
+use kvstore::error::Result;
+
+use super::mocks::start_mock;
+use crate::common::{Output, Server, encode_pipeline, kvstore, listen, run, start_and_connect};
+
+const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
+
+/// How long a Raft node holds a request before it refuses it. This uses up the time limit of the
+/// client's failover.
+const SLOW_REFUSAL_DELAY: Duration = Duration::from_millis(3_100);
+
+/// The healthy server comes last, so one more attempt after the slow refusal is not enough.
+#[test]
+fn a_request_tries_every_address_however_long_the_first_refusal_takes() -> Result<()> {
+    let (server, mut connection) = start_and_connect(&[]);
+    let slow = start_mock(|mut stream| {
+        thread::sleep(SLOW_REFUSAL_DELAY);
+        let _ = write!(stream, "{NO_LEADER}\r\n");
+    });
+    let refusing = RefusingProxy::start(&server, "GET", NO_LEADER);
+    connection.check("SET k v -> +OK");
+
+    let addresses = [slow, refusing.address.clone(), server.address()];
+    let value = Client::builder().addresses(addresses).connect()?.get("k")?;
+
+    assert_eq!(value, Some(b"v".to_vec()));
+    assert_eq!(refusing.count_refusals(), 1);
+    Ok(())
+}
+
+#[test]
+fn a_restore_leaves_a_server_that_refuses_it() {
+    for refusal in [NO_LEADER, "-LOADING reading the data"] {
+        let (server, mut connection) = start_and_connect(&[]);
+        let first = RefusingProxy::start(&server, "EXISTS|SET", refusal);
+        let second = RefusingProxy::start(&server, "EXISTS|SET", refusal);
+        connection.check("SET a old -> +OK");
+
+        let addresses = [first.address.as_str(), &second.address, &server.address()];
+        let output = restore(&addresses, "SET a 1; SET b 2");
+
+        output.expect(0, "", "keys written: 2 (replaced: 1)…");
+        connection.expect_value("a", "1");
+        connection.expect_value("b", "2");
+    }
+}
+
+#[test]
+fn a_batch_is_sent_again_in_order_from_its_first_refused_write() {
+    let (server, mut connection) = start_and_connect(&[]);
+    let first = RefusingProxy::start(&server, "EXISTS|SET b 1", NO_LEADER);
+    let second = RefusingProxy::start(&server, "SET a", "-ERR this write was not to be repeated");
+
+    let output = restore(&[&first.address, &second.address], "SET a 1; SET b 1; SET b 2");
+
+    output.expect(0, "", "keys written: 3 (replaced: unknown)…");
+    connection.expect_value("b", "2");
+    assert_eq!(second.count_refusals(), 0);
+}
+
+#[test]
+fn a_batch_does_not_move_for_an_unknown_outcome_or_in_a_transaction() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    for (error, requests) in [
+        ("-ERR outcome unknown: no majority confirmed the request", "SET a 1"),
+        (NO_LEADER, "WATCH a; SET a 1"),
+    ] {
+        let first = RefusingProxy::start(&server, "SET", error);
+
+        let output = restore(&[&first.address, &server.address()], requests);
+
+        output.expect(1, "…", "keys written: 0 …not written: 1 key, 'a'…");
+        connection.check("DBSIZE -> :0");
+    }
+}
+
+/// If each batch waited for an election, a large restore would take hours to fail.
+#[test]
+fn a_restore_waits_only_once_for_a_cluster_that_is_down() {
+    let server = Server::start(&[]);
+    let first = RefusingProxy::start(&server, "SET", NO_LEADER);
+    let second = RefusingProxy::start(&server, "SET", NO_LEADER);
+    let late_counter = RefusingProxy::start_in_front_of(&second.address, "SET late", NO_LEADER);
+
+    // The `ECHO` ends the first batch.
+    let addresses = [first.address.as_str(), &late_counter.address];
+    let output = restore(&addresses, "SET early 1; ECHO between; SET late 1");
+
+    output.expect(1, "…", "keys written: 0 …2 keys, 'early', 'late': no leader…");
+    assert_eq!(late_counter.count_refusals(), 1);
+}
+
+/// The `DEL` after the refused one is executed twice, and finds its key only the first time.
+#[test]
+fn deleting_by_prefix_fails_over_and_counts_each_key_once() {
+    for refused in ["DEL k1", "DEL k2"] {
+        let (server, mut connection) = start_and_connect(&[]);
+        let first = RefusingProxy::start(&server, refused, NO_LEADER);
+        connection.check("MSET k1 v k2 v -> +OK");
+
+        let args =
+            format!("client {} --also {} --delete-prefix k", first.address, server.address());
+        let output = run(&mut kvstore(args), "");
+
+        assert_eq!(output.success().trim(), "2");
+        connection.check("DBSIZE -> :0");
+    }
+}
+
+/// Pipes `requests` as RESP into a client of `addresses`, which sends each `SET` in a batch.
+fn restore(addresses: &[&str], requests: &str) -> Output {
+    let args = format!("client {} --also {}", addresses[0], addresses[1..].join(","));
+    run(&mut kvstore(args), encode_pipeline(requests))
+}
+
+/// A proxy that answers some requests with an error, and forwards the others.
+struct RefusingProxy {
+    address: String,
+    refusal_count: Arc<AtomicUsize>,
+}
+
+impl RefusingProxy {
+    /// `refused` has the beginnings of the requests that get `error`, separated by `|`.
+    fn start(server: &Server, refused: &'static str, error: &'static str) -> RefusingProxy {
+        RefusingProxy::start_in_front_of(&server.address(), refused, error)
+    }
+
+    fn start_in_front_of(target: &str, refused: &'static str, error: &'static str) -> Self {
+        let target = target.to_string();
+        let refusal_count = Arc::new(AtomicUsize::new(0));
+        let shared_count = Arc::clone(&refusal_count);
+
+        let port = listen(move |stream: TcpStream| {
+            let Ok(mut server) = Client::connect(&target) else { return };
+            let mut stream = BufReader::new(stream);
+
+            while let Ok(Response::Array(args)) = Response::read(&mut stream) {
+                let args: Vec<String> = args.iter().map(Response::to_string).collect();
+                let request = args.join(" ");
+
+                let reply = if refused.split('|').any(|beginning| request.starts_with(beginning)) {
+                    shared_count.fetch_add(1, Ordering::SeqCst);
+                    format!("{error}\r\n")
+                } else {
+                    let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
+                    encode_reply(&server.request(&args).expect("the server replies"))
+                };
+                let _ = stream.get_mut().write_all(reply.as_bytes());
+            }
+        });
+        RefusingProxy { address: format!("127.0.0.1:{port}"), refusal_count }
+    }
+
+    fn count_refusals(&self) -> usize {
+        self.refusal_count.load(Ordering::SeqCst)
+    }
+}
+
+fn encode_reply(reply: &Response) -> String {
+    match reply {
+        Response::Simple(status) => format!("+{status}\r\n"),
+        Response::Error(code, message) => format!("-{code} {message}\r\n"),
+        Response::Integer(number) => format!(":{number}\r\n"),
+        Response::Bulk(text) => format!("${}\r\n{}\r\n", text.len(), String::from_utf8_lossy(text)),
+        Response::Array(items) => {
+            let encoded_items: String = items.iter().map(encode_reply).collect();
+            format!("*{}\r\n{encoded_items}", items.len())
+        }
+        _ => "$-1\r\n".to_string(),
+    }
+}
