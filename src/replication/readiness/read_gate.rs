@@ -18,6 +18,10 @@
 //! `READONLY`. So the session lets such a connection read without waiting while N [is stranded], or
 //! its disk has failed. Other clients still wait.
 //!
+//! A refused handshake does not make N stranded. The refusal may come from any server that now runs
+//! at an old address, and N's source may still deliver the rest of the data. An export would
+//! report success with only a part of the keys.
+//!
 //! [is stranded]: ReadGate::is_stranded
 //!
 //! # Limitations
@@ -35,8 +39,8 @@ use crate::base::error::{Code, Error, Result};
 use crate::base::locks::lock;
 use crate::base::types::RunId;
 use crate::command::operation::Mutation;
+use crate::replication::clock_skew::is_clock_skew_refusal;
 use crate::replication::cluster::Cluster;
-use crate::replication::link::full_disk::DiskSpace;
 use crate::store::KeyValueStore;
 
 /// When the requests of one batch stop waiting for data. It is set by the first one that waits.
@@ -69,16 +73,15 @@ impl ReadGate {
         ReadGate { timeout, own_run_id, store, cluster, bootstrap, write_gate }
     }
 
-    /// Returns whether this node is at odds with its cluster, so that an operator may have to save
-    /// its data and replace it. It is fenced, has taken the place of a lost member, or is refused
-    /// by a peer.
+    /// Returns whether this node tells its operator to save its data and replace it. It is fenced,
+    /// has taken the place of a lost member, or has timestamps that are too far in the future.
     pub(crate) fn is_stranded(&self) -> bool {
         let is_fenced = self.write_gate.refusal_reason().is_some();
         let may_have_lost_data = lock(self.cluster.members()).identity_mismatch_reason().is_some();
 
         let links = self.cluster.links();
-        let is_refused = links.values().any(|link| DiskSpace::blames_this_node(&link.peer.state()));
-        is_fenced || may_have_lost_data || is_refused
+        let is_too_far_ahead = links.values().any(|link| is_clock_skew_refusal(&link.peer.state()));
+        is_fenced || may_have_lost_data || is_too_far_ahead
     }
 
     /// Waits until this node has the data on which the results and the effects of `mutations`

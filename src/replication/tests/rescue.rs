@@ -6,19 +6,22 @@ use super::{OWN, durable_hello_from};
 use crate::base::error::{Code, Refusal};
 use crate::config::FsyncPolicy;
 use crate::durability::tests::disk_model::Faults;
-use crate::peers::link::status::PeerState;
-use crate::peers::messages::hello::{Hello, HelloRecipient};
+use crate::peers::handshake::verdict::{Verdict, verdict_error};
+use crate::peers::link::status::{FULL_DISK, PeerState};
+use crate::peers::messages::hello::{Hello, HelloRecipient, mode_mismatch_error};
+use crate::peers::messages::requests::peer_error;
 use crate::replication::clock_skew::clock_skew_error;
 
 /// Puts a node into a state in which it recommends an export.
 type Trouble = fn(&DurableNode);
 
-const TROUBLES: [(&str, Trouble); 6] = [
+const TROUBLES: [(&str, Trouble); 7] = [
     ("removed", remove),
     ("stale copy", |node| node.replication.manager.write_gate.mark_stale_copy()),
     ("duplicate id", suspect_duplicate),
     ("lost directory", ask_for_another_id),
-    ("future timestamps", |node| refuse(node, clock_skew_error(0).refusal())),
+    ("future timestamps, noticed here", |node| refuse(node, clock_skew_error(0).refusal())),
+    ("future timestamps, noticed by the peer", receive_clock_skew_error),
     ("failed disk", fill_disk),
 ];
 
@@ -32,6 +35,10 @@ fn suspect_duplicate(node: &DurableNode) {
     refuse(node, Refusal { code: Code::ClusterDown, message: "possible duplicate".into() });
 }
 
+fn receive_clock_skew_error(node: &DurableNode) {
+    refuse(node, peer_error(&format!("ERR {}", clock_skew_error(0))).refusal());
+}
+
 fn refuse(node: &DurableNode, refusal: Refusal) {
     node.replication.link_to(PEER).peer.set_state(PeerState::Refused(refusal));
 }
@@ -41,7 +48,7 @@ fn ask_for_another_id(node: &DurableNode) {
     node.replication.receive_hello(&hello);
 }
 
-fn fill_disk(node: &DurableNode) {
+pub(super) fn fill_disk(node: &DurableNode) {
     node.disk.set_faults(Faults { free_bytes: Some(0), ..Faults::default() });
     node.serve_client("SET filler v").expect_err("the disk is full");
 }
@@ -69,4 +76,29 @@ fn a_healthy_node_holds_a_stale_reader_back_during_its_bootstrap() {
     let error = node.serve_stale_reader("GET missing").expect_err("the key may yet arrive");
 
     assert!(error.to_string().contains("catching up"), "{error}");
+}
+
+/// Any server may run at an old address, even at that of a member which is down. The member may
+/// still return with the rest of the data.
+#[test]
+fn a_refusal_that_recommends_no_export_holds_a_stale_reader_back() {
+    let stranger = Hello { cluster: "other".into(), ..durable_hello_from(9) };
+    let errors = [
+        verdict_error(Verdict::NameMismatch, &stranger, &durable_hello_from(OWN.node_id)),
+        mode_mismatch_error(),
+        peer_error("NOAUTH Authentication required."),
+        peer_error("ERR unknown command 'PEER'"),
+        peer_error("ERR partitioned"),
+        peer_error(FULL_DISK),
+    ];
+
+    for refusal in errors.map(|error| error.refusal()) {
+        let node = DurableNode::new(FsyncPolicy::Always);
+        drop(node.connect_peer());
+        refuse(&node, refusal.clone());
+
+        let error = node.serve_stale_reader("GET missing").expect_err(&refusal.message);
+
+        assert!(error.to_string().contains("catching up"), "{}: {error}", refusal.message);
+    }
 }
