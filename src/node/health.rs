@@ -3,6 +3,11 @@
 //! A node whose disk is full still accepts connections, so a load balancer that only checks the
 //! port would keep sending it writes. The *readiness probe* `/readyz` fails instead, and lists the
 //! reasons. A node that is not ready still serves requests, except for long polls.
+//!
+//! Replication sees only symptoms, such as "no other node can connect", and suggests checking the
+//! network. But if all of this node's connections are in use, that is why no peer can connect, and
+//! the operator would search the firewall in vain. So a node that has a problem of its own reports
+//! the symptom without that advice.
 
 use super::{Node, PeerStatus};
 use crate::base::clock::{self, TOLERANCE_MS};
@@ -15,10 +20,44 @@ use crate::peers::link::status::PeerState;
 /// they could take every slot, no client could connect to make the change that they wait for.
 const LONG_POLL_CONNECTIONS_PERCENT: u64 = 90;
 
+/// The words with which advice about the network begins, at the end of a reason of either mode.
+const NETWORK_ADVICE_STARTS: [&str; 4] =
+    [". Check the firewall", ". If this persists", ". Run PEERS", "; run PEERS"];
+
 impl Node {
     /// Returns the reasons why clients should use another node, or nothing if this node is ready.
     /// `peers` is the result of [`Node::peers`], which most callers need anyway.
     pub fn reasons_not_ready(&self, peers: &[PeerStatus]) -> Vec<String> {
+        let mut reasons = self.own_problems();
+        let has_own_problem = !reasons.is_empty();
+
+        if !self.serving.is_open() {
+            reasons.push("starting: waiting for the first response from each peer".into());
+        }
+        reasons.extend(self.replication_problems(peers));
+
+        // A Raft node whose handshakes are refused reports only that it has no leader. Add the
+        // refusal, which tells the operator what to fix.
+        if self.configuration.raft.is_on
+            && !reasons.is_empty()
+            && let Some(peer) = find_relevant_refusal(peers, has_own_problem)
+        {
+            reasons.push(format!("{}: {}", peer.address, peer.state));
+        }
+        reasons
+    }
+
+    /// Returns the reasons not to be ready that the replication mode gives.
+    pub(super) fn replication_problems(&self, peers: &[PeerStatus]) -> Vec<String> {
+        let reasons = self.replicator.reasons_not_ready(peers);
+        if reasons.is_empty() || self.own_problems().is_empty() {
+            return reasons;
+        }
+        reasons.into_iter().map(without_network_advice).collect()
+    }
+
+    /// Returns the reasons not to be ready that have nothing to do with other nodes.
+    fn own_problems(&self) -> Vec<String> {
         let mut reasons = Vec::new();
 
         if let Some(reason) = self.read_only_reason() {
@@ -39,19 +78,6 @@ impl Node {
         let connections_max = self.configuration.connections_max as u64;
         if metrics::read(&self.metrics.connections_open) >= connections_max {
             reasons.push(format!("all {connections_max} connections are in use"));
-        }
-        if !self.serving.is_open() {
-            reasons.push("starting: waiting for the first response from each peer".into());
-        }
-        reasons.extend(self.replicator.reasons_not_ready(peers));
-
-        // A Raft node whose handshakes are refused reports only that it has no leader. Add the
-        // refusal, which tells the operator what to fix.
-        if self.configuration.raft.is_on
-            && !reasons.is_empty()
-            && let Some(peer) = peers.iter().find(|peer| is_refused(peer))
-        {
-            reasons.push(format!("{}: {}", peer.address, peer.state));
         }
         reasons
     }
@@ -115,8 +141,31 @@ impl Node {
     }
 }
 
-fn is_refused(peer: &PeerStatus) -> bool {
-    matches!(peer.link_state(), PeerState::Refused(_))
+/// Returns the symptom that `reason` describes, without any advice about the network.
+fn without_network_advice(mut reason: String) -> String {
+    for advice_start in NETWORK_ADVICE_STARTS {
+        if let Some(position) = reason.find(advice_start) {
+            reason.truncate(position);
+        }
+    }
+    reason
+}
+
+/// Returns a peer whose refusal may be why this Raft node is not ready.
+fn find_relevant_refusal(peers: &[PeerStatus], has_own_problem: bool) -> Option<&PeerStatus> {
+    let reaches_leader = peers.iter().any(|peer| {
+        let is_leader = peer.raft.as_ref().is_some_and(|member| member.role == "leader");
+        is_leader && peer.is_live()
+    });
+
+    // A seed only leads this node to its cluster, so a wrong one is harmless after that.
+    let may_blame_seed = !reaches_leader && !has_own_problem;
+
+    peers.iter().find(|peer| {
+        let is_refused = matches!(peer.link_state(), PeerState::Refused(_));
+        let is_seed = peer.id.is_none();
+        is_refused && (!is_seed || may_blame_seed)
+    })
 }
 
 /// Returns a line that says how far `clock` is ahead of `reference`, or behind it.
@@ -124,4 +173,28 @@ fn skew_warning(clock: &str, ahead_ms: i64, reference: &str) -> String {
     let rounded_secs = (ahead_ms.abs() + 500) / 1_000;
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     format!("{clock} is {rounded_secs} s {direction} {reference}; correct the wrong clock (NTP)\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::link::status::RaftPeer;
+
+    fn peer(id: Option<u64>, role: &'static str, state: PeerState) -> PeerStatus {
+        let raft = Some(RaftPeer { role, matched: None, is_behind: false });
+        PeerStatus { id, raft, state: state.to_string(), ..PeerStatus::default() }
+    }
+
+    #[test]
+    fn a_refusing_seed_is_blamed_only_while_nothing_else_explains_the_wait() {
+        let seed = peer(None, "unknown", PeerState::refused("check --peer"));
+        let voter = peer(Some(3), "voter", PeerState::refused("wrong password"));
+        let leader = peer(Some(2), "leader", PeerState::Live);
+
+        let only_seed = [seed.clone()];
+        assert!(find_relevant_refusal(&only_seed, false).is_some());
+        assert!(find_relevant_refusal(&only_seed, true).is_none());
+        assert!(find_relevant_refusal(&[seed, leader.clone()], false).is_none());
+        assert!(find_relevant_refusal(&[voter, leader], true).is_some());
+    }
 }

@@ -155,7 +155,11 @@ fn diagnose(replica: &Replica, connected: &BTreeSet<NodeId>, own_address: &str) 
         };
         return format!("this node's disk is failing: {reason}; {advice}");
     }
-    if members.nodes.is_empty() {
+
+    // A state transfer delivers the membership last, so an empty one does not show that no leader
+    // has reached this node.
+    let is_reached = replica.leader().is_some() || replica.is_installing();
+    if members.nodes.is_empty() && !is_reached {
         return format!(
             "this node has not joined a cluster yet. Run PEERS to see whether its --peer addresses \
              are reachable. The leader must also be able to connect to this node at {own_address} \
@@ -166,9 +170,10 @@ fn diagnose(replica: &Replica, connected: &BTreeSet<NodeId>, own_address: &str) 
         return "this node was removed from the cluster by PEER FORGET".into();
     }
 
-    // A new node replays the log from its start, where the membership does not list it yet.
+    // A new node replays the log from its start, where the membership does not list it yet. Or it
+    // receives a state transfer, and has no membership until that is installed.
     if !members.nodes.contains_key(&replica.id()) {
-        return "this node is joining the cluster, and is still receiving its log; use another \
+        return "this node is joining the cluster, and is still receiving its data; use another \
                 node meanwhile. If this persists, check that the cluster has a leader"
             .into();
     }
@@ -180,6 +185,9 @@ fn diagnose(replica: &Replica, connected: &BTreeSet<NodeId>, own_address: &str) 
         let missing = replica.entries_missing();
         if missing > 0 {
             return format!("this node is {missing} committed entries behind; use another node");
+        }
+        if replica.is_receiving() {
+            return "this node is catching up through a state transfer; use another node".into();
         }
 
         let name = members.display_name(leader);

@@ -1,5 +1,6 @@
-//! How a new node asks to join a cluster.
+//! How a new node asks to join a cluster, and what it tells its operator meanwhile.
 
+use super::links::{FOLLOWER_TERM, follower_of_node_2};
 use super::*;
 use crate::consensus::link_protocol::RaftLinkProtocol;
 use crate::peers::identity::LinkId;
@@ -26,4 +27,57 @@ fn a_new_node_repeats_its_hello_until_its_join_is_committed() {
     let commit = AppendEntries { leader_commit: 1, ..join };
     node.append(&commit).expect("accepted");
     assert!(!repeats_hello(&mut protocol));
+}
+
+/// Returns an empty node that a leader has reached, but has sent no entry.
+fn node_reached_by_leader() -> TestNode {
+    let node = TestNode::start(&ModelDisk::default());
+    let leaders_last = EntryId { index: 9, term: 1 };
+    node.append(&append_request(1, leaders_last, 9, &[])).expect("the node replies");
+    node
+}
+
+fn readiness(node: &TestNode) -> String {
+    node.consensus.reason_not_ready().expect("the node is not ready")
+}
+
+#[test]
+fn a_new_node_does_not_blame_the_network_at_any_step_of_its_state_transfer() {
+    let node = node_reached_by_leader();
+    let entries = [first_entry(1), put_entry(2, 1, "k", "v")];
+    let mut reasons = vec![readiness(&node)];
+
+    node.receive_records(1, &entries).expect("accepted");
+    reasons.push(readiness(&node));
+
+    node.request(leader_of(1), install_request(last_id(&entries))).expect("accepted");
+    reasons.push(readiness(&node));
+
+    // The node needs no leader to write its snapshot.
+    node.let_election_timer_expire();
+    reasons.push(readiness(&node));
+
+    for reason in reasons {
+        assert!(reason.contains("is joining the cluster"), "{reason}");
+        assert!(!reason.contains("--advertise"), "{reason}");
+    }
+}
+
+#[test]
+fn a_new_node_points_to_the_network_once_its_leader_falls_silent() {
+    let node = node_reached_by_leader();
+    node.receive_records(1, &[first_entry(1)]).expect("accepted");
+
+    node.let_election_timer_expire();
+
+    assert!(readiness(&node).contains("--advertise"), "{}", readiness(&node));
+}
+
+#[test]
+fn a_member_names_its_state_transfer_instead_of_blaming_the_leader() {
+    let (follower, _link) = follower_of_node_2(&ModelDisk::default());
+
+    follower.begin_transfer(FOLLOWER_TERM).expect("accepted");
+
+    assert!(readiness(&follower).contains("state transfer"), "{}", readiness(&follower));
 }

@@ -47,7 +47,7 @@ pub(crate) struct LinkStatus {
     pub(crate) disconnected_since_ms: Option<u64>,
     /// For how many seconds this node has been connected to the peer, but not the peer to this
     /// node.
-    secs_without_dial_back: u64,
+    pub(in crate::replication) secs_without_dial_back: u64,
 }
 
 impl LinkStatus {

@@ -408,6 +408,7 @@ impl Bootstrap {
         // The cached state may be a second old, and a timeout may have passed since then.
         self.update();
 
+        let is_data_arriving = self.is_data_arriving();
         let members = lock(self.cluster.members());
         if let Some(reason) = members.identity_mismatch_reason() {
             return Some(reason);
@@ -415,7 +416,7 @@ impl Bootstrap {
 
         if self.is_catching_up() {
             let mut reason = String::from("starting: catching up with the other nodes");
-            if self.is_needed() {
+            if self.is_needed() && !is_data_arriving {
                 // A bootstrap waits for offline members too, so it may need an operator's help.
                 reason += ". If this persists, run PEERS on this node and on the others to see \
                            why. If a member is gone for good, remove it with PEER FORGET";
@@ -437,6 +438,26 @@ impl Bootstrap {
         }
 
         None
+    }
+
+    /// Returns whether a peer that has data is connected to this node, and is still sending it. A
+    /// peer whose records are refused for their timestamps does not count.
+    fn is_data_arriving(&self) -> bool {
+        let max_timestamp = self.skew_guard.max_accepted_timestamp();
+
+        // Lock order: the inbound table must not be locked while `members` is.
+        let senders = self.cluster.inbound().incarnations();
+        let members = lock(self.cluster.members());
+        let syncs = &lock(&self.sources).syncs;
+
+        senders.iter().any(|sender| {
+            let Some(link_id) = members.link_for_node(sender.node_id) else { return false };
+            let Some(Member::Node(node)) = members.by_link.get(&link_id) else { return false };
+
+            syncs.has_shown_data(link_id, sender.run_id)
+                && !syncs.has_completed(link_id)
+                && node.last_timestamp <= max_timestamp
+        })
     }
 }
 
