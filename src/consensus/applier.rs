@@ -1,13 +1,13 @@
 //! The [`Applier`] makes every change to the store of a running Raft node. It guarantees that only
-//! committed entries are applied, in the order of the log (rule 9), and never at the same time as a
-//! step of a state transfer. Its `apply_lock` enforces that, and is taken before the replica's
-//! lock. The callers are the thread `raft-apply`, any client that is about to read, and the
-//! leader's connection during a [state transfer](crate::raft::state_transfer).
+//! committed entries are applied, in the order of the log (the apply rule), and never at the same
+//! time as a step of a state transfer. Its `apply_lock` enforces that, and is taken before the
+//! replica's lock. The callers are the thread `raft-apply`, any client that is about to read, and
+//! the leader's connection during a [state transfer](crate::raft::state_transfer).
 //!
 //! A transfer updates keys in no particular order, so a read during one could see a later write and
-//! then miss an earlier one (rule 3 of the transfer). The applier therefore counts the steps of
-//! transfers. A follower's read is valid only if that [`TransferEpoch`] is the same before and
-//! after it.
+//! then miss an earlier one (the undisturbed-read rule of a transfer). The applier therefore counts
+//! the steps of transfers. A follower's read is valid only if that [`TransferEpoch`] is the same
+//! before and after it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -58,7 +58,7 @@ impl Applier {
         }
     }
 
-    /// Applies all committed entries to the store, in order (rule 9).
+    /// Applies all committed entries to the store, in order (the apply rule).
     pub(super) fn apply_entries(&self) {
         let _apply_guard = lock(&self.apply_lock);
         loop {

@@ -248,7 +248,7 @@ impl RecoveredState {
             return Err(corrupt_log_error("an entry's term is out of order"));
         }
 
-        // An entry that the log already has must not truncate the entries after it (rule 5).
+        // The truncation rule: an entry that the log already has must not remove later entries.
         if self.log.term_at(entry.index) != Some(entry.term) {
             self.log.truncate(entry.index);
             self.log.push(entry);

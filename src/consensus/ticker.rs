@@ -3,8 +3,9 @@
 //!
 //! The replica acts only when it is called. If the leader dies, no message arrives to say so, and a
 //! thread has to notice that the election timeout has passed. Likewise, an fsync that hangs returns
-//! no error. The ticker notices that too, and has the replica step down (rule 10). On each tick, it
-//! also starts the links that the membership calls for, and promotes a learner that has caught up.
+//! no error. The ticker notices that too, and has the replica step down (the failed-disk rule). On
+//! each tick, it also starts the links that the membership calls for, and promotes a learner that
+//! has caught up.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -169,7 +170,7 @@ impl Ticker {
 fn tick_replica(replica: &mut Replica) -> TickResult {
     replica.tick();
 
-    // A promotion is a membership change, so it has to wait for the previous one (rule 7).
+    // The single-change rule: a promotion has to wait for the previous membership change.
     let learner_to_promote =
         if replica.has_pending_membership_change() { None } else { replica.learner_to_promote() };
 

@@ -3,14 +3,15 @@
 //! Suppose that the local clock reads 13:00, and two peers report 12:00. Two of three clocks agree,
 //! so cluster time is 12:00. In general, the first of these rules that applies decides:
 //!
-//! 1. If a majority of the clocks that answer agree, use their time. Unless the node has no peers,
-//!    that takes at least two clocks. Absent members do not count against the majority, or a
-//!    cluster with half of its nodes down could not correct a clock.
-//! 2. If the current cluster time is *established*, keep it. It came out of an earlier vote, so it
-//!    also speaks for the members that are absent now. But a suspend makes that time too early. So
-//!    a node that may have been suspended keeps it only while it waits for its peers' clocks.
-//! 3. Otherwise use the median. Of two middle clocks, take the earlier one, because it is safer to
-//!    expire a value late than early.
+//! 1. *Majority.* If a majority of the clocks that answer agree, use their time. Unless the node
+//!    has no peers, that takes at least two clocks. Absent members do not count against the
+//!    majority, or a cluster with half of its nodes down could not correct a clock.
+//! 2. *Established time.* If the current cluster time is *established*, keep it. It came out of an
+//!    earlier vote, so it also speaks for the members that are absent now. But a suspend makes that
+//!    time too early. So a node that may have been suspended keeps it only while it waits for its
+//!    peers' clocks.
+//! 3. *Median.* Otherwise use the median. Of two middle clocks, take the earlier one, because it is
+//!    safer to expire a value late than early.
 //!
 //! Nothing here reads a clock: the caller passes the time in.
 
@@ -29,8 +30,8 @@ pub(super) struct ClockSamples {
     /// The monotonic time at which that wait ends at the latest.
     wait_deadline_ms: i64,
 
-    /// Whether only a majority can change the cluster time (rule 2). This is set when a peer's
-    /// clock took part in choosing the time, or when the node has been running alone for a while.
+    /// Whether only a majority can change the cluster time. This is set when a peer's clock took
+    /// part in choosing the time, or when the node has been running alone for a while.
     is_established: bool,
     /// Set when the local clock jumps. If the cause was a suspend, the monotonic clock has stopped
     /// for a while, and the cluster time derived from it is now too early.
@@ -147,7 +148,7 @@ impl ClockSamples {
         // allows for the local clock and for the median (of two middle clocks, the later one).
         let latest_plausible = clocks[clock_count / 2].max(local);
 
-        // Rule 2: keep the established time.
+        // Without a majority, keep the established time.
         let trusts_current = self.is_established && (self.is_waiting || !self.may_have_slept);
         if !majority_agrees && trusts_current {
             // Absent members may still agree with `current`. So after the wait, the upper bound
@@ -157,7 +158,7 @@ impl ClockSamples {
             return ClockChoice { cluster_offset: current, upper_offset };
         }
 
-        // Rules 1 and 3 both pick the median, because a majority that agrees always includes it.
+        // The median serves the majority rule too, because a majority that agrees includes it.
         self.is_established = clock_count > 1;
         self.may_have_slept = false;
         let median = clocks[(clock_count - 1) / 2];

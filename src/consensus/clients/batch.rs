@@ -12,7 +12,7 @@
 //! |---|---|---|
 //! | write on the leader | It joins the open entry. | That entry is committed. |
 //! | write on a follower | It is buffered, or forwarded at once if its result is needed. | Its entry is committed. |
-//! | read on the leader | It reads at once. | A majority confirms the leader (rule 8). |
+//! | read on the leader | It reads at once. | A majority confirms the leader. |
 //! | read on a follower | It waits for a read index to be applied. | No state transfer has interfered. |
 //!
 //! If that wait fails, the buffered replies may be wrong, so the whole batch fails with one error.

@@ -45,15 +45,17 @@
 //!
 //! ## The rules of forwarding
 //!
-//! 1. *A write that the leader may have received is never sent again.* If it were executed twice,
-//!    the second time could overwrite another client's write. So if the connection breaks before
-//!    the reply, the outcome is unknown. A request for a read index is safe to repeat.
-//! 2. *A write is known not to be appended only if the leader says so, or if it was removed from
-//!    the queue before a link took it.* The queue's lock decides that race.
-//! 3. *A connection has at most one request queued or in flight.* This keeps its writes in order,
-//!    even if the leader changes.
-//! 4. *A read index is valid once its read round is confirmed in the term of the leader that gave
-//!    it* (rule 8 of [`super`]). A later change of leader does not invalidate it.
+//! - **The no-resend rule.** *A write that the leader may have received is never sent again.* If it
+//!   were executed twice, the second time could overwrite another client's write. So if the
+//!   connection breaks before the reply, the outcome is unknown. A request for a read index is safe
+//!   to repeat.
+//! - **The cancellation rule.** *A write is known not to be appended only if the leader says so, or
+//!   if it was removed from the queue before a link took it.* The queue's lock decides that race.
+//! - **The one-request rule.** *A connection has at most one request queued or in flight.* This
+//!   keeps its writes in order, even if the leader changes.
+//! - **The confirmed-index rule.** *A read index is valid once its read round is confirmed in the
+//!   term of the leader that gave it* (the ReadIndex rule of [`super`]). A later change of leader
+//!   does not invalidate it.
 //!
 //! ## What is left out
 //!
@@ -191,7 +193,7 @@ impl Forwarder {
     }
 
     /// Sends a request to the leader, which may be this node. Retries until `deadline`, for as long
-    /// as that is safe (forwarding rule 1).
+    /// as that is safe (the no-resend rule).
     pub(crate) fn send_to_leader(
         &self,
         request: &LeaderRequest,

@@ -157,7 +157,7 @@ impl ForwardQueue {
     }
 
     /// Cancels the request of a client that has stopped waiting, and returns its outcome. A request
-    /// that a link has already taken cannot be cancelled (forwarding rule 2).
+    /// that a link has already taken cannot be cancelled (the cancellation rule).
     pub fn cancel(&self, completion: &CompletionHandle) -> LeaderOutcome {
         let mut queue = lock(&self.requests);
         let position = queue.iter().position(|forwarded| forwarded.completion == *completion);

@@ -1,4 +1,5 @@
-//! What must be on disk before a message leaves the node (rules 1, 2 and 10).
+//! What must be on disk before a message leaves the node (the hard-state, acknowledgment and
+//! failed-disk rules).
 //!
 //! Killing a process does not lose the page cache, so tests with real servers cannot notice a
 //! missing fsync. Each test here takes one message from the node, and cuts the power at once.

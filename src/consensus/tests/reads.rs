@@ -1,4 +1,5 @@
-//! What a linearizable read waits for (rules 8 and 9), on the leader and on a follower.
+//! What a linearizable read waits for (the ReadIndex and apply rules), on the leader and on a
+//! follower.
 
 use super::clients::{finish, prepare_linearizable_read, start_follower_read, write};
 use super::links::{
