@@ -213,7 +213,7 @@ impl ClientBatch {
 
         self.pending.unsent.push(request);
         self.pending.has_unsent_client_write |= is_client_write;
-        if !request.wants_answers {
+        if !request.wants_results {
             return Ok(Some(Vec::new()));
         }
         into_results(self.send_proposal(deadline)?)

@@ -23,7 +23,7 @@ use crate::store::version::cluster_time_ms;
 #[inline]
 pub(crate) fn is_large_mset(request: &AtomicRequest) -> bool {
     let is_blind_write = request.watched.is_empty()
-        && !request.wants_answers
+        && !request.wants_results
         && request.mutations.iter().all(Mutation::is_unconditional_set);
 
     is_blind_write && request.len() > OPEN_ENTRY_BYTES_MAX
@@ -59,7 +59,7 @@ fn build_entry(request: &AtomicRequest) -> Option<OpenEntry> {
     // No key has to be read, so the callback does nothing.
     let cluster_ms = cluster_time_ms();
     let (writes, _) =
-        evaluate_all(&request.mutations, request.wants_answers, cluster_ms, &mut |_, _| ()).ok()?;
+        evaluate_all(&request.mutations, request.wants_results, cluster_ms, &mut |_, _| ()).ok()?;
 
     // The entry's id is not known yet. `append_prebuilt` assigns the real versions.
     let mut entry = OpenEntry::default();

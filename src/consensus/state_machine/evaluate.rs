@@ -143,7 +143,7 @@ impl StoreReplica {
         // Only the leader can delete an expired value. A node that finds one therefore proposes a
         // read of the key, without asking for the result, and evaluating that read deletes the
         // value. If the leader finds nothing to delete, no entry is needed.
-        let is_expiry_check = !request.wants_answers && request.is_read_only();
+        let is_expiry_check = !request.wants_results && request.is_read_only();
         if is_expiry_check && writes.changes.list.is_empty() {
             let entry = EntryId { index: self.last_index_with_open(), term: self.raft.term() };
             return Proposed { entry, result };
@@ -189,7 +189,7 @@ impl StoreReplica {
                 visit(record.and_then(|record| record.current()));
             });
         };
-        match evaluate_all(&request.mutations, request.wants_answers, cluster_ms, &mut read_key) {
+        match evaluate_all(&request.mutations, request.wants_results, cluster_ms, &mut read_key) {
             Ok((writes, results)) => (writes, OpResult::List(results)),
             Err(error) => (WriteSet::default(), OpResult::Error(error.to_string())),
         }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! proposal   len u32, requests
-//! request    wants_answers u8, count u32, watched keys, count u32, operations
+//! request    wants_results u8, count u32, watched keys, count u32, operations
 //! watched    key_len u32, time u64, origin u64, key
 //! operation  kind u8, result_kind u8, condition u8, expiry_kind u8, number i64,
 //!            key_len u32, value_len u32, key, value
@@ -65,7 +65,7 @@ pub struct AtomicRequest<'a> {
     pub mutations: Vec<Mutation<'a>>,
     /// Whether the client needs the results of the operations. A plain `SET` does not, because its
     /// reply is always `OK`.
-    pub wants_answers: bool,
+    pub wants_results: bool,
 }
 
 impl AtomicRequest<'_> {
@@ -148,7 +148,7 @@ impl Proposal {
 
 #[inline]
 fn write_request(request: &AtomicRequest, out: &mut Vec<u8>) {
-    out.push(u8::from(request.wants_answers));
+    out.push(u8::from(request.wants_results));
 
     write_u32(request.watched.len(), out);
     for (key, version) in &request.watched {
@@ -216,8 +216,8 @@ pub(super) fn decode_proposals(mut input: &[u8]) -> Result<Vec<Vec<AtomicRequest
 }
 
 fn read_request<'a>(input: &mut &'a [u8]) -> Result<AtomicRequest<'a>> {
-    let wants_answers = read_bytes(input, 1)?[0] == 1;
-    let mut request = AtomicRequest { wants_answers, ..AtomicRequest::default() };
+    let wants_results = read_bytes(input, 1)?[0] == 1;
+    let mut request = AtomicRequest { wants_results, ..AtomicRequest::default() };
 
     // The counts come from the network, so do not use them to reserve memory.
     let watched_count = read_u32(input)?;

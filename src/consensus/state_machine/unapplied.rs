@@ -287,9 +287,9 @@ mod tests {
 
     /// Builds the entry `id` from one request against an empty store.
     fn build_entry(mutations: &[Mutation], id: EntryId) -> OpenEntry {
-        let wants_answers = false;
+        let wants_results = false;
         let now_ms = 1;
-        let (writes, _) = evaluate_all(mutations, wants_answers, now_ms, &mut |_, _| ())
+        let (writes, _) = evaluate_all(mutations, wants_results, now_ms, &mut |_, _| ())
             .expect("the request is small");
 
         let mut entry = OpenEntry::new(id);

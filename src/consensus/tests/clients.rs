@@ -56,7 +56,7 @@ pub(super) fn finish(node: &TestNode, mut batch: ClientBatch) -> TestClient<()> 
 /// Returns a request that sets `key` to `1`, and whose client needs the leader's result.
 pub(super) fn set_request(key: &[u8]) -> AtomicRequest<'_> {
     let mutations = vec![Mutation::Key(Operation::put(key, b"1"))];
-    AtomicRequest { mutations, wants_answers: true, ..AtomicRequest::default() }
+    AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() }
 }
 
 /// Returns the message in which a follower forwards a write of its client.

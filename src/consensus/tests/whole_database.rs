@@ -71,7 +71,7 @@ fn flushdb_after_readonly_deletes_a_key_that_has_not_reached_the_follower_yet() 
 
     let mutations = vec![Mutation::Key(Operation::delete(&key))];
     let mut delete = Proposal::default();
-    delete.push(&AtomicRequest { mutations, wants_answers: true, ..AtomicRequest::default() });
+    delete.push(&AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() });
     let proposals = delete.bytes().to_vec();
     assert_eq!(link.receive(), PeerRequest::Forward { wants_read: false, proposals });
 

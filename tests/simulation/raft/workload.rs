@@ -86,7 +86,7 @@ impl Cluster {
         let is_flush = self.net.one_in(30);
         let writes = self.draw_writes();
 
-        let mut request = AtomicRequest { wants_answers: true, ..AtomicRequest::default() };
+        let mut request = AtomicRequest { wants_results: true, ..AtomicRequest::default() };
         if is_flush {
             // To the checker, a flush is a delete of every key.
             self.net.count(Event::Flushed);

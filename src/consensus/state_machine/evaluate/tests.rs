@@ -68,7 +68,7 @@ impl Leader {
 
     /// Proposes the mutations as one request, and returns their results.
     fn execute(&mut self, mutations: &[Mutation]) -> Vec<OpResult> {
-        let request = AtomicRequest { wants_answers: true, ..request_of(mutations) };
+        let request = AtomicRequest { wants_results: true, ..request_of(mutations) };
         match self.propose(&request).result {
             OpResult::List(results) => results,
             other => panic!("expected a list, got {other:?}"),
@@ -205,7 +205,7 @@ fn put_if_unchanged(watched_version: Option<Version>) -> AtomicRequest<'static> 
     AtomicRequest {
         watched: vec![(KEY, watched_version)],
         mutations: vec![PUT_1],
-        wants_answers: true,
+        wants_results: true,
     }
 }
 

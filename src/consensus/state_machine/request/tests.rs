@@ -46,7 +46,7 @@ fn transaction() -> AtomicRequest<'static> {
     mutations.push(Mutation::FlushAll);
 
     let watched = vec![(&b"w"[..], Some(Version { time: 5, origin: 7 })), (b"n", None)];
-    AtomicRequest { watched, mutations, wants_answers: true }
+    AtomicRequest { watched, mutations, wants_results: true }
 }
 
 /// Encodes the requests as one proposal, and checks that `AtomicRequest::len` predicts its size.
@@ -88,7 +88,7 @@ fn a_proposal_encodes_to_its_golden_bytes() {
     let watched_increment = AtomicRequest {
         watched: vec![(b"w", Some(Version { time: 5, origin: 7 }))],
         mutations: vec![Mutation::Key(Operation { key: b"bc", action: Action::IncrBy(-1) })],
-        wants_answers: true,
+        wants_results: true,
     };
 
     #[rustfmt::skip]
