@@ -80,17 +80,21 @@ pub(super) struct Departure<'a> {
 
 impl Departure<'_> {
     /// Blocks until this node has no duty left, or logs the one that remains after `timeout`.
-    pub(super) fn run(&self, timeout: Duration, has_unanswered_clients: impl Fn() -> bool) {
+    pub(super) fn wait_until_unneeded(
+        &self,
+        timeout: Duration,
+        has_unanswered_clients: impl Fn() -> bool,
+    ) {
         self.driver.mark_stopping();
 
-        let duty = poll(timeout, || self.advance(has_unanswered_clients()), Option::is_none);
+        let duty = poll(timeout, || self.perform_duties(has_unanswered_clients()), Option::is_none);
         if let Some(duty) = duty {
             warn!("stopping, although {duty} after {timeout:?}; some writes may be left in doubt");
         }
     }
 
     /// Resigns if it is time to, and returns the first duty that remains.
-    pub(super) fn advance(&self, has_unanswered_clients: bool) -> Option<Duty> {
+    pub(super) fn perform_duties(&self, has_unanswered_clients: bool) -> Option<Duty> {
         // Collect these first: their locks must not be taken while the replica is locked.
         let connected = self.links.connected_ids();
         let inbound = self.links.inbound().incarnations();
@@ -112,7 +116,7 @@ impl Departure<'_> {
             let duty_to_peers = if is_removed {
                 refuse_writes(replica, &callers)
             } else if can_have_successor {
-                hand_over(replica).or_else(|| refuse_writes(replica, &callers))
+                resign_and_await_successor(replica).or_else(|| refuse_writes(replica, &callers))
             } else if can_commit {
                 finish_writes(replica, &connected)
             } else {
@@ -127,7 +131,7 @@ impl Departure<'_> {
 ///
 /// The successor tells the followers which of their writes are committed. So this node need not
 /// wait to tell them, and a hung follower does not delay the election.
-fn hand_over(replica: &mut Replica) -> Option<Duty> {
+fn resign_and_await_successor(replica: &mut Replica) -> Option<Duty> {
     if replica.is_leader() {
         if !replica.can_be_replaced() {
             return Some(Duty::ReplicateLog);

@@ -28,7 +28,7 @@ fn leader_with_two_followers() -> (TestNode, [TestLink; 2]) {
 /// Takes one step of the departure of a node that has answered its clients.
 fn advance(node: &TestNode) -> Option<Duty> {
     let has_unanswered_clients = false;
-    node.consensus.departure().advance(has_unanswered_clients)
+    node.consensus.departure().perform_duties(has_unanswered_clients)
 }
 
 fn is_leader(node: &TestNode) -> bool {
@@ -305,12 +305,12 @@ fn a_follower_stays_until_its_clients_are_answered() {
     let (follower, link) = follower_of_node_2(&ModelDisk::default());
     let departure = follower.consensus.departure();
     let has_unanswered_clients = true;
-    assert_eq!(departure.advance(has_unanswered_clients), Some(Duty::AnswerClients));
+    assert_eq!(departure.perform_duties(has_unanswered_clients), Some(Duty::AnswerClients));
     assert_eq!(advance(&follower), None);
 
     // Without a majority, there will be no answer to give.
     link.close(&follower);
-    assert_eq!(departure.advance(has_unanswered_clients), None);
+    assert_eq!(departure.perform_duties(has_unanswered_clients), None);
 }
 
 /// If all nodes are stopped at once, every leader refuses the write.

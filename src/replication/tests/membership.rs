@@ -180,7 +180,7 @@ fn a_drain_does_not_give_up_on_a_peer_that_has_just_reconnected() {
     link.peer.set_connected(&hello_from(3));
 
     let started_at = Instant::now();
-    node.manager.drain(TIMEOUT);
+    node.manager.hand_over_writes(TIMEOUT);
 
     assert!(started_at.elapsed() >= TIMEOUT, "the drain waits for an acknowledgement");
 }
