@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use super::changes::{ChangeFeed, ChangeOffset, ChangeQueue};
 use super::host::Host;
 use super::link::handle::LinkHandle;
-use super::progress::ProgressSignal;
+use super::waiters::Waiters;
 use crate::base::locks::{lock, unpoisoned};
 use crate::base::types::{NodeId, RunId};
 use crate::peers::identity::LinkId;
@@ -51,7 +51,7 @@ pub struct Cluster {
     links: RwLock<Arc<LinksById>>,
     changes: ChangeFeed,
     inbound: InboundTable,
-    progress: ProgressSignal,
+    waiters: Waiters,
     host: Arc<dyn Host>,
 }
 
@@ -64,7 +64,7 @@ impl Cluster {
             links: RwLock::default(),
             changes,
             inbound: InboundTable::default(),
-            progress: ProgressSignal::default(),
+            waiters: Waiters::default(),
             host,
         }
     }
@@ -114,9 +114,9 @@ impl Cluster {
         &self.inbound
     }
 
-    /// Returns the signal on which threads wait for news from the peers.
-    pub(super) fn progress(&self) -> &ProgressSignal {
-        &self.progress
+    /// Returns the threads that wait for news from the peers.
+    pub(super) fn waiters(&self) -> &Waiters {
+        &self.waiters
     }
 
     /// Returns the links whose peers have all of this node's writes before `offset`.

@@ -15,7 +15,7 @@ use log::{info, warn};
 use super::changes::ChangeOffset;
 use super::cluster::Cluster;
 use super::link::handle::LinkHandle;
-use super::progress::POLL_INTERVAL;
+use super::waiters::POLL_INTERVAL;
 use crate::base::locks::lock;
 use crate::base::numbers::format_count;
 use crate::peers::handshake::verdict::REMOVED;
@@ -160,7 +160,7 @@ impl<'a> Drain<'a> {
                     draining.link.peer.wake();
                 }
             }
-            self.cluster.progress().wait_until(REDIAL_INTERVAL, || count_unreplicated() == 0);
+            self.cluster.waiters().wait_until(REDIAL_INTERVAL, || count_unreplicated() == 0);
         }
     }
 
@@ -174,7 +174,7 @@ impl<'a> Drain<'a> {
                     draining.link.peer.wake();
                 }
             }
-            self.cluster.progress().wait_until(POLL_INTERVAL, is_done);
+            self.cluster.waiters().wait_until(POLL_INTERVAL, is_done);
         }
     }
 

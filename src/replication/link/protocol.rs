@@ -102,7 +102,7 @@ impl EventualLinkProtocol {
     fn publish_status(&mut self) {
         let has_acked_changed = self.handle.publish(&mut self.link);
         if has_acked_changed {
-            self.manager.cluster.progress().signal();
+            self.manager.cluster.waiters().wake_all();
         }
     }
 

@@ -279,10 +279,10 @@ impl Bootstrap {
         let is_catching_up = sync_pending || state == BootstrapState::WaitingForMember;
         self.is_catching_up.store(is_catching_up, Ordering::SeqCst);
 
-        // Unlock first: a waiting thread may lock `members` while it holds the progress lock.
+        // Unlock first: a waiting thread may lock `members` while it holds the waiters' mutex.
         drop(sources);
         drop(members);
-        self.cluster.progress().signal();
+        self.cluster.waiters().wake_all();
     }
 
     fn next_state(&self, members: &MemberList, sources: &mut Sources) -> BootstrapState {

@@ -177,9 +177,7 @@ impl ReadGate {
 
         let now = Instant::now();
         let give_up_at = *deadline.0.get_or_insert(now + self.timeout);
-        self.cluster
-            .progress()
-            .wait_until(give_up_at.saturating_duration_since(now), &is_available);
+        self.cluster.waiters().wait_until(give_up_at.saturating_duration_since(now), &is_available);
         if is_available() {
             return Ok(());
         }

@@ -42,7 +42,7 @@ use crate::base::locks::lock;
 use crate::base::types::NodeId;
 use crate::peers::handshake::verdict::REMOVED;
 use crate::replication::cluster::Cluster;
-use crate::replication::progress::POLL_INTERVAL;
+use crate::replication::waiters::POLL_INTERVAL;
 
 /// Why a node refuses all writes. Its `Display` text is the message for clients and operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl WriteGate {
         let started_at = Instant::now();
         let timeout = 2 * self.dial_timeout;
         while self.is_admission_pending(kind) && started_at.elapsed() < timeout {
-            self.cluster.progress().wait_until(POLL_INTERVAL, || !self.is_admission_pending(kind));
+            self.cluster.waiters().wait_until(POLL_INTERVAL, || !self.is_admission_pending(kind));
         }
 
         match self.fence_reason() {
@@ -194,7 +194,7 @@ impl WriteGate {
             }
         }
 
-        self.cluster.progress().signal();
+        self.cluster.waiters().wake_all();
     }
 
     /// Fences this process for good, because its data directory is a stale copy.

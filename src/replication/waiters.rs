@@ -18,25 +18,25 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// A waiting thread checks its condition with `mutex` locked, so that lock comes before all others.
 #[derive(Default)]
-pub(super) struct ProgressSignal {
+pub(super) struct Waiters {
     mutex: Mutex<()>,
     condvar: Condvar,
-    waiter_count: AtomicUsize,
+    count: AtomicUsize,
 }
 
-impl ProgressSignal {
+impl Waiters {
     /// Blocks until `is_done` returns true or `timeout` expires. Calls `is_done` again after each
-    /// [`Self::signal`].
+    /// [`Self::wake_all`].
     pub(super) fn wait_until(&self, timeout: Duration, mut is_done: impl FnMut() -> bool) {
-        self.waiter_count.fetch_add(1, Ordering::SeqCst);
+        self.count.fetch_add(1, Ordering::SeqCst);
         let result = self.condvar.wait_timeout_while(lock(&self.mutex), timeout, |()| !is_done());
         drop(unpoisoned(result));
-        self.waiter_count.fetch_sub(1, Ordering::SeqCst);
+        self.count.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Wakes the threads in [`Self::wait_until`]. The caller must hold no lock that they may need.
-    pub(super) fn signal(&self) {
-        if self.waiter_count() == 0 {
+    pub(super) fn wake_all(&self) {
+        if self.count() == 0 {
             return;
         }
 
@@ -46,7 +46,7 @@ impl ProgressSignal {
     }
 
     /// Returns the number of threads in [`Self::wait_until`].
-    pub(super) fn waiter_count(&self) -> usize {
-        self.waiter_count.load(Ordering::SeqCst)
+    pub(super) fn count(&self) -> usize {
+        self.count.load(Ordering::SeqCst)
     }
 }
