@@ -13,7 +13,7 @@ use crate::base::error::Result;
 use crate::base::types::NodeId;
 use crate::consensus::driver::Driver;
 use crate::consensus::link_protocol::{InFlight, RaftLinkProtocol};
-use crate::peers::link::protocol::{LinkProtocol, Progress, Step};
+use crate::peers::link::protocol::{LinkProtocol, Step, SyncState};
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
@@ -144,7 +144,7 @@ impl LinkProtocol for RecordedLink {
         }
     }
 
-    fn progress(&self) -> Progress {
-        self.protocol.progress()
+    fn sync_state(&self) -> SyncState {
+        self.protocol.sync_state()
     }
 }

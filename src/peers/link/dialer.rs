@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use log::warn;
 
-use super::protocol::{LinkProtocol, Progress, Step, Target};
+use super::protocol::{LinkProtocol, Step, SyncState, Target};
 use super::status::{PeerHandle, PeerState};
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
@@ -188,7 +188,7 @@ impl<P: LinkProtocol> Dialer<P> {
             _ => self.protocol.handle_replies(now_ms, requests, replies),
         };
 
-        self.publish_progress();
+        self.publish_sync_state();
         if let Err(error) = outcome {
             self.on_disconnect(now_ms, error);
         }
@@ -385,7 +385,7 @@ impl<P: LinkProtocol> Dialer<P> {
 
         // The protocol returns `None` when it wants the handshake repeated.
         let step = if has_handshake { self.protocol.next(now_ms) } else { Ok(None) };
-        self.publish_progress();
+        self.publish_sync_state();
 
         match step? {
             None => self.send_hello(),
@@ -457,15 +457,15 @@ impl<P: LinkProtocol> Dialer<P> {
         clock.record_sample(&self.peer.info().advertised, estimate_ms);
     }
 
-    /// Copies the protocol's progress to the state that `PEERS` shows.
-    fn publish_progress(&self) {
-        let state = match self.protocol.progress() {
+    /// Copies the protocol's sync state to the state that `PEERS` shows.
+    fn publish_sync_state(&self) {
+        let state = match self.protocol.sync_state() {
             // A peer may accept the handshake and then refuse the next request, again and again.
             // Keeping the old state until then avoids logging the same refusal each time.
-            Progress::Disconnected | Progress::Connected => return,
-            Progress::CatchingUp => PeerState::Syncing,
-            Progress::Live => PeerState::Live,
-            Progress::Refused(reason) => PeerState::refused(reason),
+            SyncState::Disconnected | SyncState::Connected => return,
+            SyncState::CatchingUp => PeerState::Syncing,
+            SyncState::Live => PeerState::Live,
+            SyncState::Refused(reason) => PeerState::refused(reason),
         };
         self.peer.set_state(state);
     }

@@ -43,7 +43,7 @@ pub trait LinkProtocol {
     fn on_disconnect(&mut self, peer_id: Option<NodeId>);
 
     /// Returns how far the protocol has got on the current connection.
-    fn progress(&self) -> Progress;
+    fn sync_state(&self) -> SyncState;
 
     /// Called before the worker sleeps after a [`Step::Wait`]. Adds to `select` the channels on
     /// which new work arrives. Returns false if there is work already, so that the worker must not
@@ -82,7 +82,7 @@ pub enum Target {
 
 /// How far a [`LinkProtocol`] has got on its current connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Progress {
+pub enum SyncState {
     /// There is no connection, or its handshake is not complete.
     #[default]
     Disconnected,

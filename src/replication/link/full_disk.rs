@@ -26,7 +26,7 @@
 
 use crate::base::error::Error;
 use crate::peers::link::batch_size::BatchLimits;
-use crate::peers::link::protocol::Progress;
+use crate::peers::link::protocol::SyncState;
 use crate::peers::link::status::{FULL_DISK, PeerState};
 use crate::peers::messages::requests::{PeerReply, peer_error};
 use crate::store::expiry_update::decode_log;
@@ -74,12 +74,12 @@ impl DiskSpace {
         BatchLimits { only_deletes: self == DiskSpace::Full, ..limits }
     }
 
-    /// Returns the progress that a link reports where it would otherwise be live. Even equal stores
+    /// Returns the state that a link reports where it would otherwise be live. Even equal stores
     /// prove nothing about a peer with a full disk, because a restart may take its records away.
-    pub(super) fn refusal(self) -> Option<Progress> {
+    pub(super) fn refusal(self) -> Option<SyncState> {
         match self {
             DiskSpace::Available => None,
-            DiskSpace::Full => Some(Progress::Refused(FULL_DISK)),
+            DiskSpace::Full => Some(SyncState::Refused(FULL_DISK)),
         }
     }
 

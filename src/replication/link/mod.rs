@@ -82,7 +82,7 @@ use crate::config::Limits;
 use crate::peers::anti_entropy::AntiEntropyRound;
 use crate::peers::identity::Incarnation;
 use crate::peers::link::batch_size::{BatchLimits, BatchSizer};
-use crate::peers::link::protocol::{Progress, Step};
+use crate::peers::link::protocol::{Step, SyncState};
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{
     PeerReply, PeerRequest, peer_error, unexpected_reply_error,
@@ -140,10 +140,10 @@ pub(super) struct ActiveRound {
 #[derive(Debug)]
 pub struct Link {
     phase: Phase,
-    /// [`Progress::Live`] means that a round has finished on this connection and that no change has
-    /// been skipped since. Only then does an acknowledged batch prove that the peer also has
+    /// [`SyncState::Live`] means that a round has finished on this connection and that no change
+    /// has been skipped since. Only then does an acknowledged batch prove that the peer also has
     /// everything before that batch.
-    progress: Progress,
+    sync_state: SyncState,
     peer: Option<PeerProcess>,
     peer_disk: DiskSpace,
 
@@ -175,7 +175,7 @@ impl Link {
     pub(super) fn new(queue: ChangeQueue) -> Self {
         Link {
             phase: Phase::Handshake,
-            progress: Progress::Disconnected,
+            sync_state: SyncState::Disconnected,
             peer: None,
             peer_disk: DiskSpace::Available,
             batches: BatchBuilder::new(queue),
@@ -242,8 +242,8 @@ impl Link {
                 // Any other reply must answer one of a round's queries for digests or versions.
                 reply => {
                     let Some(round) = &mut self.round else { return Err(unexpected_reply_error()) };
-                    if self.progress == Progress::Connected {
-                        self.progress = Progress::CatchingUp;
+                    if self.sync_state == SyncState::Connected {
+                        self.sync_state = SyncState::CatchingUp;
                     }
                     round.anti_entropy.handle_reply(request, &reply, store)?;
                 }
@@ -265,8 +265,8 @@ impl Link {
         if is_new_incarnation {
             self.acked = None;
         }
-        if is_new_incarnation || self.progress == Progress::Disconnected {
-            self.progress = Progress::Connected;
+        if is_new_incarnation || self.sync_state == SyncState::Disconnected {
+            self.sync_state = SyncState::Connected;
         }
 
         let needs_round = !self.is_live() || now_ms >= self.next_round_ms;
@@ -278,7 +278,7 @@ impl Link {
     /// is no longer live, and the next connection starts with a round.
     pub fn on_disconnect(&mut self) {
         self.phase = Phase::Handshake;
-        self.progress = Progress::Disconnected;
+        self.sync_state = SyncState::Disconnected;
         self.round = None;
         self.batch_sizer.on_disconnect();
     }
@@ -291,7 +291,7 @@ impl Link {
         if let Some(refusal) = peer_disk.refusal()
             && self.is_live()
         {
-            self.progress = refusal;
+            self.sync_state = refusal;
             self.next_round_ms = self.next_round_ms.min(self.now_ms + ROUND_PAUSE_MIN_MS);
         }
     }
@@ -328,7 +328,7 @@ impl Link {
         self.next_round_ms = self.now_ms;
 
         if self.is_live() {
-            self.progress = Progress::CatchingUp;
+            self.sync_state = SyncState::CatchingUp;
         }
     }
 
@@ -442,14 +442,14 @@ impl Link {
         self.next_round_ms = self.next_round_ms.min(self.now_ms + delay_ms);
 
         if let Some(refusal) = refusal {
-            self.progress = refusal;
+            self.sync_state = refusal;
             return;
         }
         if has_missed_changes {
             return;
         }
 
-        self.progress = Progress::Live;
+        self.sync_state = SyncState::Live;
         self.advance_acked_if_live();
         self.finished_round = Some(round);
 
@@ -460,12 +460,12 @@ impl Link {
 
 // Queries.
 impl Link {
-    pub(super) fn progress(&self) -> Progress {
-        self.progress
+    pub(super) fn sync_state(&self) -> SyncState {
+        self.sync_state
     }
 
     pub(super) fn is_live(&self) -> bool {
-        self.progress == Progress::Live
+        self.sync_state == SyncState::Live
     }
 
     /// Returns whether no round is running, and none has been announced with a HELLO.
@@ -490,7 +490,7 @@ impl Link {
     pub(super) fn acked(&self) -> Option<Checkpoint> {
         // An in-memory peer that cannot be reached may have exited and lost everything.
         let is_durable = self.peer.is_some_and(|peer| peer.is_durable);
-        if self.progress == Progress::Disconnected && !is_durable {
+        if self.sync_state == SyncState::Disconnected && !is_durable {
             return None;
         }
         self.acked

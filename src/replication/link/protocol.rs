@@ -22,7 +22,7 @@ use crate::base::error::{Error, Result};
 use crate::base::metrics;
 use crate::base::types::{NodeId, RunId, Timestamp};
 use crate::peers::identity::LinkId;
-use crate::peers::link::protocol::{LinkProtocol, Progress, Step};
+use crate::peers::link::protocol::{LinkProtocol, Step, SyncState};
 use crate::peers::link::status::PeerState;
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{
@@ -314,8 +314,8 @@ impl LinkProtocol for EventualLinkProtocol {
         self.manager.write_gate.update();
     }
 
-    fn progress(&self) -> Progress {
-        self.link.progress()
+    fn sync_state(&self) -> SyncState {
+        self.link.sync_state()
     }
 
     fn prepare_to_sleep<'a>(&'a self, select: &mut Select<'a>) -> bool {

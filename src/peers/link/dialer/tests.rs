@@ -12,12 +12,12 @@ const HEARTBEAT: [PeerRequest; 2] = [PeerRequest::Version, PeerRequest::Time];
 /// A protocol that is live right after the handshake, and never sends anything.
 #[derive(Debug, Default)]
 struct IdleProtocol {
-    progress: Progress,
+    sync_state: SyncState,
 }
 
 impl LinkProtocol for IdleProtocol {
     fn on_handshake(&mut self, _: u64, _: &Hello) {
-        self.progress = Progress::Live;
+        self.sync_state = SyncState::Live;
     }
 
     fn next(&mut self, _: u64) -> Result<Option<Step>> {
@@ -29,11 +29,11 @@ impl LinkProtocol for IdleProtocol {
     }
 
     fn on_disconnect(&mut self, _: Option<u64>) {
-        self.progress = Progress::Disconnected;
+        self.sync_state = SyncState::Disconnected;
     }
 
-    fn progress(&self) -> Progress {
-        self.progress
+    fn sync_state(&self) -> SyncState {
+        self.sync_state
     }
 }
 
