@@ -1,6 +1,6 @@
 //! Saves what a node knows about its cluster in the data directory.
 //!
-//! [`MemberStorage`] owns the last saved copy of the members, the bans, the stable watermark and
+//! [`MembershipSaver`] owns the last saved copy of the members, the bans, the stable watermark and
 //! the state of the bootstrap. It guarantees that an older copy never replaces a newer one. The
 //! manager calls it after each change of the members, before each stability report, and once a
 //! second. Its lock is `last_saved`, which comes before the member list and is held during a save.
@@ -70,7 +70,7 @@ pub struct MembershipStorage {
 pub type SaveFunction = dyn Fn(&SavedMembership) -> Result<()> + Send + Sync;
 
 /// Collects the state that must survive a restart from the other parts, and saves it.
-pub(super) struct MemberStorage {
+pub(super) struct MembershipSaver {
     /// `None` on an in-memory node.
     membership: Option<MembershipStorage>,
     /// `None` on an in-memory node.
@@ -82,7 +82,7 @@ pub(super) struct MemberStorage {
     bootstrap: Arc<Bootstrap>,
 }
 
-impl MemberStorage {
+impl MembershipSaver {
     pub(super) fn new(
         membership: Option<MembershipStorage>,
         seeds: Option<SeedsStorage>,
@@ -91,7 +91,7 @@ impl MemberStorage {
         tombstones: Arc<TombstoneCollector>,
         bootstrap: Arc<Bootstrap>,
     ) -> Self {
-        MemberStorage { membership, seeds, seed_addresses, cluster, tombstones, bootstrap }
+        MembershipSaver { membership, seeds, seed_addresses, cluster, tombstones, bootstrap }
     }
 
     /// Returns whether this node has a data directory.
