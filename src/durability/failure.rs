@@ -75,11 +75,6 @@ impl WriteAheadLog {
         self.with_failure(|failure| failure.is_disk_full).unwrap_or(false)
     }
 
-    /// Returns whether the log is read-only and a restart could undo the latest write to `key`.
-    pub fn is_in_doubt(&self, key: &[u8]) -> bool {
-        self.is_any_in_doubt(&[key]).unwrap_or(false)
-    }
-
     /// Returns whether a restart could undo the latest write to one of `keys`. Returns `None` if
     /// the log is writable, because only its positions can tell then.
     pub(crate) fn is_any_in_doubt(&self, keys: &[&[u8]]) -> Option<bool> {
