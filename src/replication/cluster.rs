@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use super::changes::{ChangeFeed, ChangeOffset, ChangeQueue};
 use super::host::Host;
 use super::link::handle::LinkHandle;
-use super::waiters::Waiters;
+use super::waiters::PeerWaiters;
 use crate::base::locks::{lock, unpoisoned};
 use crate::base::types::{NodeId, RunId};
 use crate::peers::identity::LinkId;
@@ -51,7 +51,7 @@ pub struct Cluster {
     links: RwLock<Arc<LinksById>>,
     changes: ChangeFeed,
     inbound: InboundTable,
-    waiters: Waiters,
+    waiters: PeerWaiters,
     host: Arc<dyn Host>,
 }
 
@@ -64,7 +64,7 @@ impl Cluster {
             links: RwLock::default(),
             changes,
             inbound: InboundTable::default(),
-            waiters: Waiters::default(),
+            waiters: PeerWaiters::default(),
             host,
         }
     }
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Returns the threads that wait for news from the peers.
-    pub(super) fn waiters(&self) -> &Waiters {
+    pub(super) fn waiters(&self) -> &PeerWaiters {
         &self.waiters
     }
 

@@ -18,13 +18,13 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// A waiting thread checks its condition with `mutex` locked, so that lock comes before all others.
 #[derive(Default)]
-pub(super) struct Waiters {
+pub(super) struct PeerWaiters {
     mutex: Mutex<()>,
     condvar: Condvar,
     count: AtomicUsize,
 }
 
-impl Waiters {
+impl PeerWaiters {
     /// Blocks until `is_done` returns true or `timeout` expires. Calls `is_done` again after each
     /// [`Self::wake_all`].
     pub(super) fn wait_until(&self, timeout: Duration, mut is_done: impl FnMut() -> bool) {
