@@ -5,6 +5,7 @@
 //! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
+//! - The patches that make `third.rs` practical work, and match their page: `practical.rs`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!
@@ -14,6 +15,7 @@
 mod hints;
 mod lessons;
 mod mistakes;
+mod practical;
 mod recovery;
 mod write_raft;
 
@@ -240,14 +242,16 @@ fn judge_gives_expected_verdicts_on_stores_without_consensus() {
 
 const RAFT_STORES: [Store; 3] = [Store::Third, Store::ThirdWithRefusals, Store::RealRaft];
 
+/// The steps of the main and the consensus track, in groups that take about equally long.
+const RAFT_STEP_GROUPS: [&[usize]; 3] =
+    [&[1, 2, 3, 4, 5, 6, 7], &[8, 9, 10, 11], &[14, 15, 16, 17]];
+
 #[test]
 #[ignore = "takes two minutes"]
 fn correct_raft_stores_pass_the_main_and_the_consensus_track() {
     require!(have("patch", "patch"));
 
-    // The groups take about equally long.
-    let step_groups: [&[usize]; 3] = [&[1, 2, 3, 4, 5, 6, 7], &[8, 9, 10, 11], &[14, 15, 16, 17]];
-    assert_verdicts(&Compiler::with_opt_level(1), &RAFT_STORES, &step_groups);
+    assert_verdicts(&Compiler::with_opt_level(1), &RAFT_STORES, &RAFT_STEP_GROUPS);
 }
 
 /// The page allows 30 seconds of refusals, which is longer than the judge polls for convergence.

@@ -6,6 +6,9 @@ use std::{fs, mem};
 use crate::common::repository;
 use crate::common::sources::{find_files, relative_path};
 
+/// On this page, the output after an `sh` block is a measurement, which differs from run to run.
+const PAGE_WITH_MEASUREMENTS: &str = "src/book/practical_raft.md";
+
 /// A page of the documentation.
 pub struct Document {
     pub path: String,
@@ -85,7 +88,9 @@ impl Document {
                 (
                     [.., Part::Block { language: "sh", lines: commands }],
                     Part::Block { language: "text", lines },
-                ) => section.add_shell_block(commands, lines),
+                ) if self.path != PAGE_WITH_MEASUREMENTS => {
+                    section.add_shell_block(commands, lines);
+                }
                 (
                     [.., Part::Block { language: "console", .. }, Part::Paragraph(fold)],
                     Part::Block { language: "text", lines },

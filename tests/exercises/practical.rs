@@ -1,0 +1,252 @@
+//! The lesson in `practical_raft.md` shows its patches as they are, and each patch gives a correct
+//! store.
+//!
+//! The lesson has four *steps*. Step N is the section "N. …" of the page, the patch `N-….patch`,
+//! and a wrong version of the same number in `mistakes/`. The patches are cumulative.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{Compiler, Expected, Judge, RAFT_STEP_GROUPS, read_book_file};
+use crate::common::sources::{find_files, read};
+use crate::common::{Output, have, in_threads, is_like, repository, require, run};
+
+const STEPS: [usize; 4] = [1, 2, 3, 4];
+const PATCHES_DIR: &str = "src/book/patches/practical";
+const MISTAKES_DIR: &str = "src/book/patches/practical/mistakes";
+
+/// A reader's copies of `third.rs` and `simulation.rs`, in the compiler's directory.
+struct Copies {
+    compiler: Compiler,
+}
+
+impl Copies {
+    /// Copies both files, and applies the patches up to and including that of `step`.
+    fn after_step(step: usize, compiler: Compiler) -> Copies {
+        for name in ["third", "simulation"] {
+            compiler.write_source(name, &read_book_file(&format!("{name}.rs")));
+        }
+
+        let copies = Copies { compiler };
+        for number in 1..=step {
+            copies.apply(&find_patch(PATCHES_DIR, number));
+        }
+        copies
+    }
+
+    fn apply(&self, patch: &Path) {
+        let mut command = Command::new("patch");
+        command.args(["--silent", "--fuzz=0", "-p0", "-d"]).arg(self.compiler.out_dir.path());
+        run(&mut command, read(patch)).success();
+    }
+
+    fn store_path(&self) -> String {
+        self.compiler.out_dir.path().join("third.rs").display().to_string()
+    }
+
+    /// Compiles the simulation, and returns a command that runs it with its default seeds.
+    fn compile_simulation(&self) -> Command {
+        let program = self.compiler.compile_with(&self.store_path(), &["--test"]);
+        let mut simulation = Command::new(program);
+        simulation.env_remove("SEED").env_remove("SEEDS").env_remove("STAGE");
+        simulation
+    }
+}
+
+/// Returns the one patch in `directory` whose name begins with the number of `step`.
+fn find_patch(directory: &str, step: usize) -> PathBuf {
+    let mut patches = Vec::new();
+    for entry in fs::read_dir(repository().join(directory)).expect(directory) {
+        let entry = entry.unwrap();
+        if entry.file_name().to_string_lossy().starts_with(&format!("{step}-")) {
+            patches.push(entry.path());
+        }
+    }
+
+    assert_eq!(patches.len(), 1, "patches for step {step} in {directory}: {patches:?}");
+    patches.remove(0)
+}
+
+/// Returns the page's text from the heading of `step` to the next heading of that level.
+fn read_section(step: usize) -> String {
+    let page = read_book_file("practical_raft.md");
+    let section = page.split("\n## ").find(|section| section.starts_with(&format!("{step}. ")));
+    section.unwrap_or_else(|| panic!("the page has no section {step}")).into()
+}
+
+/// Returns the contents of the code blocks of one language.
+fn find_blocks<'t>(text: &'t str, language: &str) -> Vec<&'t str> {
+    let mut blocks = Vec::new();
+    for rest in text.split(&format!("\n```{language}\n")).skip(1) {
+        let (block, _) = rest.split_once("```").expect("the end of the block");
+        blocks.push(block);
+    }
+    blocks
+}
+
+/// Returns whether the lines of `excerpt` occur in `text`, one after the other. A line `…` or
+/// `// …` stands for any number of lines. Indentation and blank lines are ignored.
+fn is_excerpt_of(excerpt: &str, text: &str) -> bool {
+    is_like(&delimit_lines(text), &format!("…{}…", delimit_lines(excerpt)))
+}
+
+/// Gives each line a line break of its own at both ends, so that only whole lines can match.
+fn delimit_lines(text: &str) -> String {
+    let mut delimited = String::new();
+    for line in text.lines().map(str::trim) {
+        match line {
+            "" => {}
+            "…" | "// …" => delimited.push('…'),
+            _ => delimited += &format!("\n{line}\n"),
+        }
+    }
+    delimited
+}
+
+#[track_caller]
+fn assert_simulation_passes(step: usize, output: &Output) {
+    let has_passed = output.code == Some(0) && output.stdout.contains(" 1 passed;");
+    assert!(has_passed, "the simulation fails after step {step}:\n{}", output.stdout);
+}
+
+#[test]
+fn an_excerpt_may_omit_only_whole_lines_and_only_where_it_says_so() {
+    let source = "fn write() {\n    lock();\n\n    append();\n    store();\n}\n";
+
+    assert!(is_excerpt_of("lock();\nappend();", source));
+    assert!(is_excerpt_of("lock();\n// …\nstore();", source));
+    for outdated in ["lock();\nstore();", "store();\n// …\nlock();", "fn write()"] {
+        assert!(!is_excerpt_of(outdated, source), "{outdated}");
+    }
+}
+
+#[test]
+fn the_store_compiles_without_warnings_after_each_step() {
+    require!(have("patch", "patch"));
+
+    for step in STEPS {
+        let copies = Copies::after_step(step, Compiler::with_opt_level(0));
+        copies.compiler.compile_with(&copies.store_path(), &["--emit=metadata"]);
+    }
+}
+
+/// Building a simulation takes over a second, so the other steps are left to a slower test below.
+#[test]
+fn the_store_with_all_patches_passes_a_few_seeds() {
+    require!(have("patch", "patch"));
+    let last_step = STEPS.len();
+    let copies = Copies::after_step(last_step, Compiler::with_opt_level(0));
+
+    let output = run(copies.compile_simulation().env("SEEDS", "10"), "");
+
+    assert_simulation_passes(last_step, &output);
+}
+
+#[test]
+fn each_section_quotes_the_store_as_its_step_leaves_it() {
+    require!(have("patch", "patch"));
+
+    for step in STEPS {
+        let source = read(Copies::after_step(step, Compiler::with_opt_level(0)).store_path());
+        let section = read_section(step);
+        let excerpts = find_blocks(&section, "rust");
+
+        assert!(!excerpts.is_empty(), "section {step} quotes no code");
+        for excerpt in excerpts {
+            assert!(is_excerpt_of(excerpt, &source), "outdated in section {step}:\n{excerpt}");
+        }
+    }
+}
+
+#[test]
+fn each_section_shows_a_wrong_version_that_applies_after_its_step() {
+    require!(have("patch", "patch"));
+    let patch_count = find_files(PATCHES_DIR, &[".patch"]).len();
+    assert_eq!(patch_count, 2 * STEPS.len(), "each step has one patch and one wrong version");
+
+    for step in STEPS {
+        let copies = Copies::after_step(step, Compiler::with_opt_level(0));
+        let correct = read(copies.store_path());
+        copies.apply(&find_patch(MISTAKES_DIR, step));
+        let wrong = read(copies.store_path());
+
+        let section = read_section(step);
+        let diffs = find_blocks(&section, "diff");
+        let diff = diffs.first().unwrap_or_else(|| panic!("section {step} has no diff"));
+
+        let before = side_of_diff(diff, '-');
+        let after = side_of_diff(diff, '+');
+        assert!(is_excerpt_of(&before, &correct), "outdated in section {step}:\n{before}");
+        assert!(is_excerpt_of(&after, &wrong), "outdated in section {step}:\n{after}");
+    }
+}
+
+/// Returns the unchanged lines of a diff, together with those that have this sign.
+fn side_of_diff(diff: &str, sign: char) -> String {
+    let mut lines = Vec::new();
+    for line in diff.lines() {
+        if let Some(code) = line.strip_prefix([' ', sign]) {
+            lines.push(code);
+        }
+    }
+    lines.join("\n")
+}
+
+#[test]
+#[ignore = "compiles four simulations"]
+fn the_simulation_finds_nothing_wrong_after_any_step() {
+    require!(have("patch", "patch"));
+
+    for step in STEPS {
+        // Only an optimized simulation tries all 10,000 seeds.
+        let copies = Copies::after_step(step, Compiler::with_opt_level(1));
+
+        assert_simulation_passes(step, &run(&mut copies.compile_simulation(), ""));
+    }
+}
+
+#[test]
+#[ignore = "compiles four simulations"]
+fn the_simulation_finds_each_wrong_version_and_tells_the_story_on_the_page() {
+    require!(have("patch", "patch"));
+
+    for step in STEPS {
+        let section = read_section(step);
+        let (_, after_diff) = section.split_once("\n```diff\n").expect("a wrong version");
+        let (_, folded) = after_diff.split_once("<details>").expect("a folded answer");
+        let story = *find_blocks(folded, "text").first().expect("a story");
+        assert!(story.contains(" is violated: "), "section {step} omits the violation");
+
+        let copies = Copies::after_step(step, Compiler::with_opt_level(0));
+        copies.apply(&find_patch(MISTAKES_DIR, step));
+
+        // The run ends at an early seed, so optimizing would cost more than it saves. Allow as many
+        // seeds as the reader's optimized build tries.
+        let output = run(copies.compile_simulation().env("SEEDS", "10000"), "");
+
+        assert_ne!(output.code, Some(0), "the wrong version of step {step} passes");
+        assert!(is_excerpt_of(story, &output.stdout), "section {step}:\n{}", output.stdout);
+    }
+}
+
+/// The last step is optional, so a reader may end with either store.
+#[test]
+#[ignore = "takes two minutes"]
+fn the_last_two_steps_pass_the_main_and_the_consensus_track() {
+    require!(have("patch", "patch"));
+    let judge_compiler = Compiler::with_opt_level(1);
+    let judge = Judge::compile(&judge_compiler);
+
+    let final_steps = [3, 4];
+    in_threads(final_steps.len(), |index| {
+        let copies = Copies::after_step(final_steps[index], Compiler::with_opt_level(1));
+        let store = [copies.compiler.compile(&copies.store_path())];
+
+        in_threads(RAFT_STEP_GROUPS.len(), |group| {
+            for &judge_step in RAFT_STEP_GROUPS[group] {
+                judge.assert_verdict(&store, judge_step, Expected::Pass);
+            }
+        });
+    });
+}
