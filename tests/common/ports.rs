@@ -2,18 +2,29 @@
 //!
 //! Binding to port 0 and closing the socket again would yield an *ephemeral* port, which the kernel
 //! may hand to another test before the server binds it. So [`free_port`] searches outside the
-//! ephemeral range. The port is not reserved, but one process tries each port only once until it
-//! has gone through the whole range.
+//! ephemeral range.
+//!
+//! A port on which nothing listens may still be in use: a test has killed its node, and the other
+//! nodes keep dialing it. They would disturb a server of another test there. So a process tries
+//! each port only once until it has gone through the whole range, and it *reserves* the block
+//! around the port against other test processes. The reservation is a UDP socket on the block's
+//! first port, which does not affect TCP, and which the kernel releases when the process ends.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::poll;
 
 /// Where the ephemeral range starts on Linux, unless it is configured otherwise.
 const DEFAULT_FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+/// How many ports are reserved together. Each reservation takes a file descriptor.
+const BLOCK_LEN: u16 = 100;
 
 /// Returns a port on which nothing is listening.
 pub fn free_port() -> u16 {
@@ -40,11 +51,29 @@ pub fn free_ports_in(range: Range<u16>, count: u16) -> u16 {
     let candidate_count = u32::from(range.end - range.start - count);
 
     poll("a port is free", || {
-        let ports_tried = PORTS_TRIED.fetch_add(count.into(), Ordering::Relaxed);
-        let offset = process_offset.wrapping_add(ports_tried) % candidate_count;
-        let first = range.start + offset as u16;
-        (first..first + count).all(is_free).then_some(first)
+        // Get past a block of another process without a pause after each of its ports.
+        for _ in 0..BLOCK_LEN {
+            let ports_tried = PORTS_TRIED.fetch_add(count.into(), Ordering::Relaxed);
+            let offset = process_offset.wrapping_add(ports_tried) % candidate_count;
+            let first = range.start + offset as u16;
+            if (first..first + count).all(|port| reserve_block(port) && is_free(port)) {
+                return Some(first);
+            }
+        }
+        None
     })
+}
+
+/// Reserves the block of `port` until this process ends. Returns false if another process has it.
+fn reserve_block(port: u16) -> bool {
+    static RESERVATIONS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+
+    let first_port = port - port % BLOCK_LEN;
+    if let Entry::Vacant(reservation) = RESERVATIONS.lock().unwrap().entry(first_port) {
+        let Ok(socket) = UdpSocket::bind(("127.0.0.1", first_port)) else { return false };
+        reservation.insert(socket);
+    }
+    true
 }
 
 fn first_ephemeral_port() -> Option<u16> {
