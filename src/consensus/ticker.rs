@@ -80,32 +80,40 @@ impl Ticker {
     /// Ticks until the node stops. `start_link` spawns the thread of a link.
     pub(super) fn run(&mut self, start_link: impl Fn(LinkId) -> io::Result<Arc<PeerHandle>>) {
         while !self.driver.threads().is_cancelled() {
-            let tick = self.driver.change_replica(tick_replica);
-
-            self.record_commit_index();
-            self.update_disk_health();
-            self.update_links(&start_link);
-            member_changes::propose_address_changes(&self.driver, &self.links);
-            warn_of_replaced_voters(&self.driver, &mut self.replaced_voters);
-            self.lost_majority_warning.log_if_due(&self.driver, &self.refusals);
-            if let Some(learner) = tick.learner_to_promote {
-                member_changes::promote_learner(&self.driver, learner);
-            }
-
-            // Some records, such as the commit marker, are appended without any thread writing them
-            // to disk.
-            let wal = self.driver.wal();
-            if wal.end() > wal.persisted_position() {
-                self.driver.wakeups().wake_log_writer();
-            }
-
-            // The tick may have started a campaign, whose requests the links have to send.
-            self.links.wake_all();
-
-            let until_tick_ms = tick.next_tick_ms.saturating_sub(self.driver.now_ms());
-            let pause = Duration::from_millis(until_tick_ms).min(TICK_INTERVAL_MAX);
+            let pause = self.tick(&start_link);
             self.driver.wakeups().sleep_as_ticker(pause);
         }
+    }
+
+    /// Does whatever is due, and returns how long the thread may sleep.
+    pub(super) fn tick(
+        &mut self,
+        start_link: impl Fn(LinkId) -> io::Result<Arc<PeerHandle>>,
+    ) -> Duration {
+        let tick = self.driver.change_replica(tick_replica);
+
+        self.record_commit_index();
+        self.update_disk_health();
+        self.update_links(start_link);
+        member_changes::propose_address_changes(&self.driver, &self.links);
+        warn_of_replaced_voters(&self.driver, &mut self.replaced_voters);
+        self.lost_majority_warning.log_if_due(&self.driver, &self.refusals);
+        if let Some(learner) = tick.learner_to_promote {
+            member_changes::promote_learner(&self.driver, learner);
+        }
+
+        // Some records, such as the commit marker, are appended without any thread writing them
+        // to disk.
+        let wal = self.driver.wal();
+        if wal.end() > wal.persisted_position() {
+            self.driver.wakeups().wake_log_writer();
+        }
+
+        // The tick may have started a campaign, whose requests the links have to send.
+        self.links.wake_all();
+
+        let until_tick_ms = tick.next_tick_ms.saturating_sub(self.driver.now_ms());
+        Duration::from_millis(until_tick_ms).min(TICK_INTERVAL_MAX)
     }
 
     /// Starts and stops links to match the current membership.

@@ -35,6 +35,9 @@ const FOUNDING_INTERVAL: Duration = Duration::from_millis(150);
 /// The longest that a survey waits for one address, and the longest pause between two surveys.
 const SURVEY_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
+/// Carries a survey to the given seeds: [`Survey::ask`], or a test's replacement for the network.
+type Transport<'a> = &'a dyn Fn(&Survey, &[&str]) -> Vec<Answer>;
+
 /// Asks the seeds, and answers other nodes.
 pub(crate) struct Surveyor {
     configuration: Configuration,
@@ -59,39 +62,49 @@ impl Surveyor {
 
     /// The thread `raft-seeds`.
     pub(crate) fn run(&self) {
-        // A node that creates a cluster by mistake waits three election timeouts before it leads.
-        // A survey that times out, plus the pause after it, takes at most half of that time, so the
-        // next survey is still early enough.
-        let timeout = self.configuration.raft.election_timeout.min(SURVEY_TIMEOUT_MAX);
         let mut responders = BTreeMap::new();
-
-        loop {
-            let Ok(own) = self.own_report() else { return };
-            let pause = match own.standing {
-                Standing::Empty { expected: Some(_), .. } => {
-                    self.survey_for_founders(&own);
-                    FOUNDING_INTERVAL
-                }
-                // A cluster that may itself be the mistake must not stop another one.
-                Standing::Member(_) if !self.guard.may_be_second_cluster() => {
-                    self.survey_vacant_seeds(&own, timeout, &mut responders);
-                    timeout / 2
-                }
-                _ => timeout / 2,
-            };
-
+        while let Ok(pause) = self.survey_once(&mut responders, &|survey, seeds| survey.ask(seeds))
+        {
             if !self.threads.sleep(pause) {
                 return;
             }
         }
     }
 
+    /// Makes the survey that this node's standing calls for, if any, and returns the pause before
+    /// the next one. `responders` is described at [`Surveyor::survey_vacant_seeds`].
+    pub(crate) fn survey_once(
+        &self,
+        responders: &mut BTreeMap<String, Incarnation>,
+        transport: Transport,
+    ) -> Result<Duration> {
+        // A node that creates a cluster by mistake waits three election timeouts before it leads.
+        // A survey that times out, plus the pause after it, takes at most half of that time, so the
+        // next survey is still early enough.
+        let timeout = self.configuration.raft.election_timeout.min(SURVEY_TIMEOUT_MAX);
+
+        let own = self.own_report()?;
+        let pause = match own.standing {
+            Standing::Empty { expected: Some(_), .. } => {
+                self.survey_for_founders(&own, transport);
+                FOUNDING_INTERVAL
+            }
+            // A cluster that may itself be the mistake must not stop another one.
+            Standing::Member(_) if !self.guard.may_be_second_cluster() => {
+                self.survey_vacant_seeds(&own, timeout, responders, transport);
+                timeout / 2
+            }
+            _ => timeout / 2,
+        };
+        Ok(pause)
+    }
+
     /// Makes one survey, after which this node may create the cluster.
-    fn survey_for_founders(&self, own: &SurveyReport) {
+    fn survey_for_founders(&self, own: &SurveyReport, transport: Transport) {
         let seeds = &self.configuration.replication.seeds;
         let others: Vec<&str> =
             seeds.iter().map(String::as_str).filter(|seed| *seed != own.address).collect();
-        let answers = self.survey(own, &others, SURVEY_TIMEOUT_MAX);
+        let answers = self.survey(own, &others, SURVEY_TIMEOUT_MAX, transport);
         self.creation.handle_survey_answers(own, &answers);
     }
 
@@ -105,6 +118,7 @@ impl Surveyor {
         own: &SurveyReport,
         timeout: Duration,
         responders: &mut BTreeMap<String, Incarnation>,
+        transport: Transport,
     ) {
         let links = self.links.handles();
         let mut vacant = Vec::new();
@@ -125,7 +139,7 @@ impl Surveyor {
 
         // Remember the responder only for a seed with a single IP address. A name with several
         // stays vacant, because a new node can appear behind it at any time.
-        let answers = self.survey(own, &vacant, timeout);
+        let answers = self.survey(own, &vacant, timeout, transport);
         for answers_of_seed in answers.chunk_by(|left, right| left.seed == right.seed) {
             let [Answer { seed, report: Ok(report) }] = answers_of_seed else { continue };
 
@@ -138,9 +152,16 @@ impl Surveyor {
     }
 
     /// Asks `seeds`. If this node may not talk to a responder, its answer counts as a failure.
-    fn survey(&self, own: &SurveyReport, seeds: &[&str], timeout: Duration) -> Vec<Answer> {
+    fn survey(
+        &self,
+        own: &SurveyReport,
+        seeds: &[&str],
+        timeout: Duration,
+        transport: Transport,
+    ) -> Vec<Answer> {
         let password = self.configuration.passwords.first.as_deref();
-        let mut answers = Survey { own, password, timeout, threads: &self.threads }.ask(seeds);
+        let survey = Survey { own, password, timeout, threads: &self.threads };
+        let mut answers = transport(&survey, seeds);
 
         let member_list = lock(self.links.member_list());
         for answer in &mut answers {
