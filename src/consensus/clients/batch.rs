@@ -1,33 +1,40 @@
-//! A [`ClientBatch`] runs the writes and reads of one connection, and owns the record of what their
-//! replies depend on. It guarantees that [`ClientBatch::finish`] succeeds only once the writes are
-//! committed and the reads are known not to be stale. It belongs to the connection's session, and
-//! so to one thread, and has no lock.
+//! A [`ClientBatch`] runs the writes and reads of one connection, and keeps track of what their
+//! replies wait for. [`ClientBatch::finish`] succeeds only once the writes are committed and the
+//! reads are known not to be stale. One thread owns the batch, so it has no lock.
 //!
 //! A client pipelines a hundred `SET`s and `GET`s to the leader. Waiting for a majority after each
-//! would take a hundred round trips. Instead, the connection executes the whole *batch* at once,
-//! holds back its replies, and records in a [`PendingBatch`] what they depend on. Before the
-//! replies are sent, [`ClientBatch::finish`] waits once for all of that:
+//! would take a hundred round trips. Instead, the connection executes all the requests that have
+//! arrived, which form a *batch*, and holds back their replies. Then `finish` waits once:
 //!
 //! | request | while it is executed | before its reply is sent |
 //! |---|---|---|
-//! | write on the leader | It joins the open entry. | That entry is committed. |
-//! | write on a follower | It is buffered, or forwarded at once if its result is needed. | Its entry is committed. |
-//! | read on the leader | It reads at once. | A majority confirms the leader. |
-//! | read on a follower | It waits for a read index to be applied. | No state transfer has interfered. |
+//! | `SET` on the leader | It joins the next entry of the log. | That entry is committed. |
+//! | `SET` on a follower | It is buffered for the leader. | The leader has put it into an entry, and that entry is committed. |
+//! | `GET` on the leader | It reads the store at once. | A majority has confirmed that this node still leads (a *read round*). |
+//! | `GET` on a follower | It waits until the leader's commit index (the *read index*) is confirmed and applied, and then reads. | Nothing more. The batch fails if a state transfer has interfered. |
 //!
-//! If that wait fails, the buffered replies may be wrong, so the whole batch fails with one error.
-//! The error says `not stored` only if no write of the batch can have taken effect.
+//! A write waits because a new leader may replace any entry that is not committed. A read waits
+//! because the store may lack an acknowledged write: a follower may lag, and a leader may have been
+//! deposed without knowing it (the ReadIndex rule of [`crate::consensus`]).
 //!
-//! # A write confirms the reads around it
+//! A read also sees the earlier writes of its batch. The leader finds those in its log, and a
+//! follower first waits for their commit. On the leader, the commit of a write can replace the read
+//! round.
 //!
-//! The table has one exception. If the batch's first write is in the same term as the leader's
-//! reads, they need no read round. That write entered the log after the whole batch had arrived. If
-//! a later leader had committed anything by then, the write could never be committed. So its commit
-//! proves that the reads have missed no later leader's write. This lets a leader answer such a
-//! batch even after it has resigned, when it can start no round.
+//! If the wait fails, the replies that were held back may be wrong, so one error replaces them.
 //!
-//! The commit does not prove that the node was still the leader *while* it read. So a read checks
-//! that it can still see the batch's own writes, and that no state transfer has replaced the store.
+//! [`crate::node::commit_dependencies`] is the same idea for one node's disk: there a batch's
+//! replies wait for a position in the write-ahead log, and here they wait for a majority.
+//!
+//! To watch this code serve a write and a read, before and after its leader is deposed, run the
+//! scenario in `src/consensus/tests/walkthrough.rs`:
+//!
+//! ```text
+//! cargo test --lib walkthrough -- --nocapture
+//! ```
+//!
+//! The file has the ordinary case first: a write, a read, and the end of the batch. A first reading
+//! can stop where the special cases begin.
 
 use std::mem;
 use std::sync::Arc;
@@ -48,74 +55,101 @@ use crate::consensus::state_machine::evaluate::Proposed;
 use crate::consensus::state_machine::request::{AtomicRequest, Proposal};
 use crate::consensus::waiters::WaitCondition;
 use crate::raft::{EntryId, ReadRound, Replica, WaitOutcome};
-use crate::store::record::Entry as StoredRecord;
+use crate::store::record;
 use crate::store::version::cluster_time_ms;
 
 /// One connection's current batch of requests.
 pub(crate) struct ClientBatch {
+    parts: Parts,
+    pending: PendingBatch,
+}
+
+/// The parts of the node that a batch uses. Nothing else lasts from one batch to the next.
+struct Parts {
     driver: Arc<Driver>,
     applier: Arc<Applier>,
     forwarder: Arc<Forwarder>,
     refusals: Arc<Refusals>,
-    pending: PendingBatch,
 }
 
-/// What the replies of one connection's batch depend on.
+/// What the replies of one batch wait for. [`ClientBatch::finish`] consumes it.
 #[derive(Debug, Default)]
 struct PendingBatch {
-    /// The writes that have not been sent to the leader yet.
-    unsent: Proposal,
-    /// Whether `unsent` has a client's write, and not just checks for expired keys.
-    has_unsent_client_write: bool,
-    /// The entries that must be committed, as one range per term. Within a term, committing the
-    /// last entry commits the others. Across terms it does not, because the later leader may lack
-    /// entries of the earlier one.
-    awaited_entries: Vec<AwaitedEntries>,
-    /// Whether an earlier write of the batch has taken effect, or still may, although neither
-    /// `unsent` nor `awaited_entries` lists it any more. If so, the batch must not fail with `not
-    /// stored`.
-    may_have_committed: bool,
-    /// Whether the client asked for a write. A read can cause one too, by deleting an expired key,
-    /// but its error must not mention a write that the client knows nothing about.
-    has_client_writes: bool,
-    /// The term of the entry that holds the client's first write. A check for expired keys does not
-    /// count, because it may get no new entry.
-    first_write_term: Option<Term>,
-    /// The term in which this node served reads as the leader. A majority has yet to confirm it.
-    leader_read_term: Option<Term>,
-    /// The transfer epoch from before the first of those reads.
-    leader_read_epoch: Option<TransferEpoch>,
-    /// On a follower, the result of waiting for a read index. All reads of the batch share it.
-    follower_read: Option<Result<TransferEpoch, Refusal>>,
+    writes: PendingWrites,
+    reads: PendingReads,
     /// The error with which the whole batch has failed.
     failure: Option<Refusal>,
 }
 
-/// A copy of a key's latest write, taken from the leader's log.
-pub(crate) struct UnappliedCopy {
-    /// `None` for a delete.
-    pub(crate) record: Option<StoredRecord>,
+/// The writes of a batch. When it ends, they answer one question: *are they all committed?*
+#[derive(Debug, Default)]
+struct PendingWrites {
+    /// The entries that must be committed, as one range per term. Within a term, committing the
+    /// last entry commits the others. Across terms it does not, because the later leader may lack
+    /// entries of the earlier one.
+    awaited_entries: Vec<EntryRange>,
+    /// On a follower, the writes that have not been sent to the leader yet.
+    unsent: Proposal,
+    /// Whether `unsent` has a client's write: see [`is_client_write`].
+    has_unsent_client_write: bool,
+    /// The term of the entry that holds the client's first write. The commit of that entry can take
+    /// the place of a read round: see [`PendingReads::term_to_confirm`].
+    first_write_term: Option<Term>,
+
+    /// Whether the client has asked for a write. Like the next field, this chooses the error of a
+    /// batch that fails.
+    has_client_write: bool,
+    /// Whether a write has taken effect, or still may, although neither `unsent` nor
+    /// `awaited_entries` lists it any more.
+    may_have_committed: bool,
+}
+
+/// The reads of a batch. When it ends, they answer one question: *was the store up to date?* Both
+/// fields can be set, because the node's role can change during a batch.
+#[derive(Debug, Default)]
+struct PendingReads {
+    /// Set by the first read that this node serves as the leader.
+    as_leader: Option<LeaderReads>,
+    /// Set by the first read that it serves as a follower: the transfer epoch in which the read
+    /// index was applied, or the error if there is no read index.
+    as_follower: Option<Result<TransferEpoch, Refusal>>,
+}
+
+/// The state in which a leader began to serve the reads of a batch.
+#[derive(Clone, Copy, Debug)]
+struct LeaderReads {
+    /// The term in which this node believed that it led. A majority has yet to confirm that.
+    term: Term,
+    epoch: TransferEpoch,
 }
 
 /// A range of entries that were all appended in the same term.
 #[derive(Clone, Copy, Debug)]
-struct AwaitedEntries {
+struct EntryRange {
     first: EntryId,
     last: EntryId,
 }
 
-impl PendingBatch {
-    /// Records that the replies must wait until the entries `first..=last` are committed.
-    fn depend_on(&mut self, first: EntryId, last: EntryId) {
-        match self.awaited_entries.last_mut() {
-            Some(range) if range.last.term == last.term => range.last = last,
-            _ => self.awaited_entries.push(AwaitedEntries { first, last }),
-        }
-    }
+/// What has become of a write so far. No result may reach the client until the batch has finished.
+#[derive(Debug)]
+pub(crate) enum WriteResult {
+    /// The leader has evaluated the request. The list is empty unless the request wants results.
+    Evaluated(Vec<OpResult>),
+    /// The request wants no results, and has not been sent to the leader yet.
+    Buffered,
+    /// The leader has changed nothing, because a key that the request watches has changed.
+    Aborted,
+}
 
-    /// Returns the term of the leader's reads, unless the commit of a write will confirm them.
-    fn term_to_confirm(&self) -> Option<Term> {
-        self.leader_read_term.filter(|&term| self.first_write_term != Some(term))
+impl WriteResult {
+    /// Converts the result of the leader's evaluation, which has the form that it has on the wire.
+    fn from_leader(result: OpResult) -> Result<WriteResult> {
+        match result {
+            OpResult::List(results) => Ok(WriteResult::Evaluated(results)),
+            OpResult::Error(reason) => Err(Error::refused(reason)),
+            // The only other result is null.
+            _ => Ok(WriteResult::Aborted),
+        }
     }
 }
 
@@ -126,173 +160,95 @@ impl ClientBatch {
         forwarder: Arc<Forwarder>,
         refusals: Arc<Refusals>,
     ) -> Self {
-        ClientBatch { driver, applier, forwarder, refusals, pending: PendingBatch::default() }
-    }
-
-    /// Forgets this batch, whether or not it has failed, and begins the connection's next one.
-    #[inline]
-    pub(crate) fn clear(&mut self) {
-        self.pending = PendingBatch::default();
-    }
-
-    /// Whether the batch has writes that it has not yet seen committed.
-    #[inline]
-    pub(crate) fn has_writes(&self) -> bool {
-        !self.pending.awaited_entries.is_empty() || !self.pending.unsent.is_empty()
-    }
-
-    /// Returns the error with which the whole batch has failed, if it has.
-    #[inline]
-    pub(crate) fn check_not_failed(&self) -> Result<()> {
-        match &self.pending.failure {
-            Some(refusal) => Err(Error::Refused(refusal.clone())),
-            None => Ok(()),
-        }
+        let parts = Parts { driver, applier, forwarder, refusals };
+        ClientBatch { parts, pending: PendingBatch::default() }
     }
 }
 
-/// Writes.
+/// A write.
 impl ClientBatch {
-    /// Adds a write to the batch. The write is not committed until [`ClientBatch::finish`]
-    /// succeeds.
-    ///
-    /// The leader proposes the write at once. A follower forwards it at once if the request wants
-    /// its results, and otherwise buffers it with later writes.
-    ///
-    /// Returns `None` if a watched key has changed. The list is empty if no results were wanted.
-    pub(crate) fn write(&mut self, request: &AtomicRequest) -> Result<Option<Vec<OpResult>>> {
+    /// Adds a write to the batch. The write is not known to be committed until
+    /// [`ClientBatch::finish`] succeeds.
+    pub(crate) fn write(&mut self, request: &AtomicRequest) -> Result<WriteResult> {
         request.check_length()?;
         self.check_not_failed()?;
+        self.pending.writes.has_client_write |= is_client_write(request);
 
-        // A read-only request comes here when the leader has to evaluate it, as for an expired key.
-        let is_client_write = !request.is_read_only();
-        let kind = if is_client_write { RefusedRequest::Write } else { RefusedRequest::Read };
-        self.pending.has_client_writes |= is_client_write;
-
-        let deadline = self
-            .forwarder
-            .wait_for_leader()
-            .ok_or_else(|| self.refusals.unavailable_error(kind))?;
-
-        if !self.pending.unsent.has_room(request) {
-            self.flush_proposal(deadline)?;
+        let Some(deadline) = self.parts.forwarder.wait_for_leader() else {
+            return Err(self.refuse(request));
+        };
+        if !self.pending.writes.unsent.has_room(request) {
+            self.pending.flush_writes(&self.parts, deadline)?;
         }
 
-        // A node that has just been elected may still have writes in the buffer, and a later write
-        // must not overtake those.
-        if self.driver.is_ready_leader() && self.pending.unsent.is_empty() {
-            let mut proposed = None;
-            if large_mset::is_large_mset(request) {
-                proposed = large_mset::propose(&self.driver, request, deadline);
-            }
-            if proposed.is_none() {
-                proposed = self.propose_as_leader(request);
-            }
-
-            if let Some(Proposed { entry, result }) = proposed {
-                trace!("added to entry {} in term {}", entry.index, entry.term);
-                self.pending.depend_on(entry, entry);
-                if is_client_write {
-                    self.pending.first_write_term.get_or_insert(entry.term);
-                }
-                return into_results(result);
-            }
-
-            // A stopping leader may never get a successor. Waiting for one could fail the whole
-            // batch, and put its earlier writes in doubt, so refuse this request on its own.
-            if self.driver.is_stopping() {
-                return Err(self.refusals.unavailable_error(kind));
-            }
+        // A node that has just been elected may still have writes in the buffer. It then stays on
+        // the follower's path, so that this write does not overtake those.
+        if self.parts.driver.is_ready_leader() && self.pending.writes.unsent.is_empty() {
+            self.write_as_leader(request, deadline)
+        } else {
+            self.write_as_follower(request, deadline)
         }
-
-        // No leader will take this write from a removed node. Refuse it on its own, because failing
-        // the whole batch would put the batch's earlier writes in doubt.
-        if self.driver.is_removed() {
-            return Err(self.refusals.unavailable_error(kind));
-        }
-
-        self.pending.unsent.push(request);
-        self.pending.has_unsent_client_write |= is_client_write;
-        if !request.wants_results {
-            return Ok(Some(Vec::new()));
-        }
-        into_results(self.send_proposal(deadline)?)
     }
 
-    /// Evaluates a request, and adds its writes to the open entry. Returns `None`, and changes
-    /// nothing, if this node has just stepped down, is leaving, or has too many unapplied entries.
-    fn propose_as_leader(&self, request: &AtomicRequest) -> Option<Proposed> {
-        self.driver.with_store_replica(|store_replica| {
+    /// Proposes the write, and notes the entry that its reply has to wait for.
+    fn write_as_leader(
+        &mut self,
+        request: &AtomicRequest,
+        deadline: Instant,
+    ) -> Result<WriteResult> {
+        let proposed = if large_mset::is_large_mset(request) {
+            self.propose_large_mset(request, deadline)
+        } else {
+            self.propose(request)
+        };
+        let Some(Proposed { entry, result }) = proposed else {
+            return self.handle_declined_write(request, deadline);
+        };
+        trace!("added to entry {} in term {}", entry.index, entry.term);
+
+        self.pending.writes.depend_on(entry, entry);
+        if is_client_write(request) {
+            self.pending.writes.first_write_term.get_or_insert(entry.term);
+        }
+        WriteResult::from_leader(result)
+    }
+
+    /// Evaluates a request, and adds its writes to the *open entry*, the next entry of the log.
+    /// Returns `None`, and changes nothing, if the replica accepts no proposals at the moment.
+    fn propose(&self, request: &AtomicRequest) -> Option<Proposed> {
+        let Parts { driver, applier, .. } = &self.parts;
+
+        driver.with_store_replica(|store_replica| {
             if !store_replica.can_accept_proposals() {
                 return None;
             }
-            Some(store_replica.propose(request, cluster_time_ms(), self.applier.store()))
+            Some(store_replica.propose(request, cluster_time_ms(), applier.store()))
         })
     }
 
-    /// Sends the batch's buffered writes to the leader, if there are any.
-    fn flush_proposal(&mut self, deadline: Instant) -> Result<()> {
-        if !self.pending.unsent.is_empty() {
-            self.send_proposal(deadline)?;
-        }
-        Ok(())
-    }
+    /// Buffers the write, so that a pipeline of `SET`s reaches the leader in one message. A request
+    /// that wants its results, as `INCR` does, is sent at once, because the leader computes them.
+    fn write_as_follower(
+        &mut self,
+        request: &AtomicRequest,
+        deadline: Instant,
+    ) -> Result<WriteResult> {
+        self.check_not_removed(request)?;
 
-    /// Sends the batch's buffered writes to the leader, and waits until it has appended them.
-    /// Returns the result of the last one.
-    fn send_proposal(&mut self, deadline: Instant) -> Result<OpResult> {
-        let proposal = mem::take(&mut self.pending.unsent);
-        let has_client_write = mem::take(&mut self.pending.has_unsent_client_write);
-
-        // An unconfirmed read from a leadership that has ended will fail the batch. Fail it now,
-        // while that puts none of these writes in doubt.
-        let read_term = self.pending.term_to_confirm();
-        if read_term.is_some() && read_term != self.driver.ready_leader_term() {
-            return Err(self.fail());
+        self.pending.writes.unsent.push(request);
+        self.pending.writes.has_unsent_client_write |= is_client_write(request);
+        if !request.wants_results {
+            return Ok(WriteResult::Buffered);
         }
 
-        // If all nodes are stopped at once, no leader will accept the writes, and retrying would
-        // hold up the stop. But giving up fails the batch, which must not put a write in doubt.
-        let should_withdraw = || self.driver.is_stopping() && !self.may_take_effect();
-
-        match self.forwarder.send_proposal(proposal, deadline, should_withdraw) {
-            LeaderOutcome::Appended { first, last, result } => {
-                trace!(
-                    "appended as entries {} to {} in term {}",
-                    first.index, last.index, last.term
-                );
-                self.pending.depend_on(first, last);
-                if has_client_write {
-                    self.pending.first_write_term.get_or_insert(last.term);
-                }
-                Ok(result)
-            }
-            LeaderOutcome::NotAccepted => Err(self.fail()),
-            _ => {
-                self.pending.may_have_committed = true;
-                Err(self.fail())
-            }
-        }
+        let result = self.pending.send_writes(&self.parts, deadline)?;
+        WriteResult::from_leader(result)
     }
 }
 
-/// Converts what the leader's evaluation has returned into the result of [`ClientBatch::write`].
-fn into_results(result: OpResult) -> Result<Option<Vec<OpResult>>> {
-    match result {
-        OpResult::List(results) => Ok(Some(results)),
-        OpResult::Error(reason) => Err(Error::refused(reason)),
-        // The only other result is null, which means that a watched key has changed.
-        _ => Ok(None),
-    }
-}
-
-/// Reads.
+/// A read.
 impl ClientBatch {
     /// Prepares for a read. When this returns `Ok`, the caller may read the store.
-    ///
-    /// The leader reads first and confirms its leadership afterwards, in
-    /// [`ClientBatch::finish`]. A follower waits here until it has applied everything that the
-    /// leader has committed.
     ///
     /// With `allow_stale` (`READONLY`), a follower does not ask the leader, and waits only for the
     /// batch's own writes. The leader ignores `allow_stale`.
@@ -300,45 +256,56 @@ impl ClientBatch {
         self.check_not_failed()?;
 
         // The read must see the writes that came before it on this connection.
-        if !self.pending.unsent.is_empty() {
-            self.flush_proposal(self.forwarder.request_deadline())?;
+        if !self.pending.writes.unsent.is_empty() {
+            self.pending.send_writes(&self.parts, self.parts.forwarder.request_deadline())?;
         }
 
-        let epoch = self.applier.transfer_epoch();
-        if let Some(term) = self.driver.ready_leader_term() {
-            self.pending.leader_read_epoch.get_or_insert(epoch);
-
-            // A read round confirms a single term. If an earlier read of this batch was in another
-            // term, it can no longer be confirmed.
-            let first_read_term = *self.pending.leader_read_term.get_or_insert(term);
-            if first_read_term != term {
-                return Err(self.fail());
-            }
-        } else {
-            self.prepare_follower_read(allow_stale)?;
+        let epoch = self.parts.applier.transfer_epoch();
+        match self.parts.driver.ready_leader_term() {
+            Some(term) => self.prepare_leader_read(term, epoch)?,
+            None => self.prepare_follower_read(allow_stale)?,
         }
 
-        self.applier.apply_entries_if_needed();
+        // A write is acknowledged once it is committed, which may be before it is in the store.
+        self.parts.applier.apply_entries_if_needed();
         Ok(())
     }
 
+    /// Notes the term that a majority has to confirm when the batch ends. The read need not wait
+    /// now: if this node still leads, it has every committed write.
+    #[inline]
+    fn prepare_leader_read(&mut self, term: Term, epoch: TransferEpoch) -> Result<()> {
+        let first_read = self.pending.reads.as_leader.get_or_insert(LeaderReads { term, epoch });
+
+        // A read round confirms a single term. If an earlier read of this batch was in another
+        // term, it can no longer be confirmed.
+        if first_read.term != term {
+            return Err(self.pending.fail(&self.parts));
+        }
+        Ok(())
+    }
+
+    /// Waits until this node has applied everything that the leader had committed when the batch
+    /// arrived. Unlike the leader, a follower has to wait before it reads, because it may lag.
     fn prepare_follower_read(&mut self, allow_stale: bool) -> Result<()> {
-        // Unlike the leader, a follower cannot look up keys in uncommitted entries.
-        self.wait_for_writes(self.forwarder.request_deadline())?;
+        let Parts { driver, forwarder, refusals, .. } = &self.parts;
+
+        // A follower can see the batch's own writes only in its store, so they must be committed.
+        self.pending.wait_for_writes(&self.parts, forwarder.request_deadline())?;
 
         if allow_stale {
             // The empty store of a node that has not joined is not a stale copy of anything.
-            if self.driver.cluster_id().is_none() {
-                return Err(self.refusals.unavailable_error(RefusedRequest::Read));
+            if driver.cluster_id().is_none() {
+                return Err(refusals.unavailable_error(RefusedRequest::Read));
             }
             return Ok(());
         }
 
         // One read index serves the whole batch, because all of its requests had arrived before the
         // first was executed.
-        let read_index = self.pending.follower_read.get_or_insert_with(|| {
-            let epoch = self.forwarder.wait_for_read_index();
-            epoch.ok_or_else(|| self.refusals.unavailable_error(RefusedRequest::Read).refusal())
+        let read_index = self.pending.reads.as_follower.get_or_insert_with(|| {
+            let epoch = forwarder.wait_for_read_index();
+            epoch.ok_or_else(|| refusals.unavailable_error(RefusedRequest::Read).refusal())
         });
 
         // An error fails only the reads. The batch's other replies are still valid.
@@ -347,14 +314,211 @@ impl ClientBatch {
             Err(refusal) => Err(Error::Refused(refusal.clone())),
         }
     }
+}
+
+/// The end of a batch.
+impl ClientBatch {
+    /// Ends the batch: waits until its replies may be sent. After an error, none of them may be.
+    /// Either way, the connection's next request begins a new batch.
+    pub(crate) fn finish(&mut self) -> Result<()> {
+        // The state leaves `self` before the wait, so that no outcome can pass it on. A write of
+        // this batch would otherwise confirm the reads of the next, which arrive after its commit.
+        let mut ended = mem::take(&mut self.pending);
+        ended.wait_for_majority(&self.parts)
+    }
+}
+
+impl PendingBatch {
+    /// Waits until the writes are committed, and the reads are known not to be stale.
+    fn wait_for_majority(&mut self, parts: &Parts) -> Result<()> {
+        self.check_not_failed()?;
+        let deadline = parts.forwarder.request_deadline();
+        self.flush_writes(parts, deadline)?;
+
+        // Start the read round before waiting for the writes, so that the two waits overlap.
+        let reads = mem::take(&mut self.reads);
+        let proof = reads.request_proof(&parts.driver, &self.writes);
+
+        self.wait_for_writes(parts, deadline)?;
+
+        if !reads.wait_until_confirmed(proof, parts, deadline) {
+            return Err(self.fail(parts));
+        }
+        Ok(())
+    }
+
+    /// Waits until the writes are committed, and fails the batch if they are not.
+    fn wait_for_writes(&mut self, parts: &Parts, deadline: Instant) -> Result<()> {
+        if !self.writes.wait_until_committed(&parts.driver, deadline) {
+            return Err(self.fail(parts));
+        }
+        Ok(())
+    }
+
+    /// Sends the buffered writes to the leader, if there are any.
+    fn flush_writes(&mut self, parts: &Parts, deadline: Instant) -> Result<()> {
+        if !self.writes.unsent.is_empty() {
+            self.send_writes(parts, deadline)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the buffered writes to the leader, waits until it has appended them, and notes the
+    /// entries that their replies have to wait for. Returns the result of the last write.
+    fn send_writes(&mut self, parts: &Parts, deadline: Instant) -> Result<OpResult> {
+        let proposal = mem::take(&mut self.writes.unsent);
+        let has_client_write = mem::take(&mut self.writes.has_unsent_client_write);
+        self.check_reads_can_be_confirmed(parts)?;
+
+        let should_withdraw = || self.should_withdraw_writes(&parts.driver);
+        match parts.forwarder.send_proposal(proposal, deadline, should_withdraw) {
+            LeaderOutcome::Appended { first, last, result } => {
+                trace!(
+                    "appended as entries {} to {} in term {}",
+                    first.index, last.index, last.term
+                );
+                self.writes.depend_on(first, last);
+                if has_client_write {
+                    self.writes.first_write_term.get_or_insert(last.term);
+                }
+                Ok(result)
+            }
+            LeaderOutcome::NotAccepted => Err(self.fail(parts)),
+            // The leader may have appended the writes, although no reply says so.
+            _ => {
+                self.writes.may_have_committed = true;
+                Err(self.fail(parts))
+            }
+        }
+    }
+}
+
+impl PendingWrites {
+    /// Records that the replies must wait until the entries `first..=last` are committed.
+    fn depend_on(&mut self, first: EntryId, last: EntryId) {
+        match self.awaited_entries.last_mut() {
+            Some(range) if range.last.term == last.term => range.last = last,
+            _ => self.awaited_entries.push(EntryRange { first, last }),
+        }
+    }
+
+    /// Waits for the awaited entries, and returns whether they are all committed. A follower learns
+    /// that from the leader's AppendEntries.
+    ///
+    /// They need not be applied, because every read applies the committed entries first. So a write
+    /// is not delayed while another client's large `MSET` is being applied.
+    #[must_use]
+    fn wait_until_committed(&mut self, driver: &Driver, deadline: Instant) -> bool {
+        let ranges = mem::take(&mut self.awaited_entries);
+        for range in &ranges {
+            trace!("waiting for entry {} to be committed", range.last.index);
+            let outcome = driver.wait_until(WaitCondition::Committed(range.last), deadline);
+
+            // If the batch fails, now or later, its error has to say whether it had any effect.
+            if !are_all_superseded(&ranges, outcome, driver) {
+                self.may_have_committed = true;
+            }
+
+            if outcome != WaitOutcome::Succeeded {
+                return false;
+            }
+            trace!("entry {} is committed", range.last.index);
+        }
+        true
+    }
+}
+
+/// What will prove that this node was still the leader when the reads of a batch arrived.
+#[derive(Clone, Copy, Debug)]
+enum LeadershipProof {
+    /// A majority's replies to this read round.
+    ReadRound(ReadRound),
+    /// The node has served no read as the leader, or the commit of the batch's write is the proof.
+    NotNeeded,
+    /// The term of the reads is over, or this node no longer leads it.
+    Impossible,
+}
+
+impl PendingReads {
+    /// Starts a read round if the reads need one. Does not wait for it.
+    #[inline]
+    fn request_proof(&self, driver: &Driver, writes: &PendingWrites) -> LeadershipProof {
+        let Some(term) = self.term_to_confirm(writes) else {
+            return LeadershipProof::NotNeeded;
+        };
+
+        // A round of a later term proves nothing, because another node may have led in between.
+        match driver.change_replica(Replica::start_read_round) {
+            Some(round) if round.term == term => LeadershipProof::ReadRound(round),
+            _ => LeadershipProof::Impossible,
+        }
+    }
+
+    /// Waits for `proof`, and returns whether the store was up to date for all of the reads. The
+    /// batch's writes must be committed by now.
+    #[must_use]
+    fn wait_until_confirmed(
+        self,
+        proof: LeadershipProof,
+        parts: &Parts,
+        deadline: Instant,
+    ) -> bool {
+        let is_confirmed = match proof {
+            LeadershipProof::ReadRound(round) => {
+                trace!("waiting for a majority to confirm read round {}", round.number);
+                let condition = WaitCondition::ReadConfirmed(round);
+                parts.driver.wait_until(condition, deadline) == WaitOutcome::Succeeded
+            }
+            LeadershipProof::NotNeeded => true,
+            LeadershipProof::Impossible => false,
+        };
+
+        is_confirmed && !self.overlap_transfer(&parts.applier)
+    }
+
+    /// Returns the term that a read round has to confirm, or `None` if no round is needed.
+    ///
+    /// A write confirms the leader's reads around it, if it is the batch's first write and has the
+    /// same term. That write entered the log after the whole batch had arrived. If a later leader
+    /// had committed anything by then, the write could never be committed. So its commit proves
+    /// that the reads have missed no later leader's write. This lets a leader answer such a batch
+    /// even after it has resigned, when it can start no round.
+    fn term_to_confirm(&self, writes: &PendingWrites) -> Option<Term> {
+        let term = self.as_leader?.term;
+        if writes.first_write_term == Some(term) {
+            return None;
+        }
+        Some(term)
+    }
+}
+
+// The special cases begin here.
+
+/// A copy of a key's latest write, taken from the leader's log.
+pub(crate) struct UnappliedCopy {
+    /// The record in the form in which the store holds it, or `None` for a delete.
+    pub(crate) record: Option<record::Entry>,
+}
+
+/// Reads that follow a write of the same batch.
+impl ClientBatch {
+    /// Whether the batch has writes that it has not yet seen committed.
+    #[inline]
+    pub(crate) fn has_writes(&self) -> bool {
+        let writes = &self.pending.writes;
+        !writes.awaited_entries.is_empty() || !writes.unsent.is_empty()
+    }
 
     /// Returns a copy of the leader's latest write to `key` that is not applied yet, if there is
     /// one. This is how a read sees an earlier write of its own batch without waiting for the
     /// commit. If there is none, the caller may read the store.
     pub(crate) fn read_unapplied(&mut self, key: &[u8]) -> Result<Option<UnappliedCopy>> {
+        let Parts { driver, applier, forwarder, .. } = &self.parts;
+        let read_term = self.pending.reads.as_leader.map(|reads| reads.term);
+
         let mut is_deposed = false;
-        let copy = self.driver.with_store_replica(|store_replica| {
-            is_deposed = store_replica.raft.leader_term() != self.pending.leader_read_term;
+        let copy = driver.with_store_replica(|store_replica| {
+            is_deposed = store_replica.raft.leader_term() != read_term;
             let write = store_replica.find_unapplied(key)?;
 
             // The value may come from another client's entry, later than any of this batch. It must
@@ -363,123 +527,171 @@ impl ClientBatch {
                 index: store_replica.last_index_with_open(),
                 term: store_replica.raft.term(),
             };
-            self.pending.depend_on(newest, newest);
-            Some(UnappliedCopy { record: write.record().as_ref().map(StoredRecord::new) })
+            self.pending.writes.depend_on(newest, newest);
+            Some(UnappliedCopy { record: write.record().as_ref().map(record::Entry::new) })
         });
 
         // A node that has stepped down since `prepare_read` can no longer search its entries, so
         // the batch's writes must reach the store first.
         if is_deposed && copy.is_none() {
-            self.wait_for_writes(self.forwarder.request_deadline())?;
-            self.applier.apply_entries_if_needed();
+            self.pending.wait_for_writes(&self.parts, forwarder.request_deadline())?;
+            applier.apply_entries_if_needed();
         }
         Ok(copy)
     }
+
+    /// Waits like [`ClientBatch::finish`], but in the middle of a batch. A request such as `SCAN`
+    /// needs this, because it can see the batch's writes only in the store. After an error, every
+    /// further request of the batch fails.
+    pub(crate) fn wait_for_earlier_requests(&mut self) -> Result<()> {
+        self.pending.wait_for_majority(&self.parts)
+    }
 }
 
-/// Finishing a batch.
+/// Whether `request` is a client's write. Otherwise it only reads, and goes to the leader so that
+/// the leader deletes any expired key that it finds.
+///
+/// Such a check confirms no read, because it gets no new entry unless a key has expired. And its
+/// error must not mention a write, of which the client knows nothing.
+#[inline]
+fn is_client_write(request: &AtomicRequest) -> bool {
+    !request.is_read_only()
+}
+
+/// Writes that cannot take the ordinary path.
 impl ClientBatch {
-    /// Waits until the replies of the batch may be sent: its writes are committed, and its reads
-    /// are known not to be stale.
+    /// Builds the entry of a [large `MSET`](large_mset) without holding the replica's lock. If that
+    /// fails, tries the ordinary way, which also reports an invalid request.
+    fn propose_large_mset(&self, request: &AtomicRequest, deadline: Instant) -> Option<Proposed> {
+        large_mset::propose(&self.parts.driver, request, deadline).or_else(|| self.propose(request))
+    }
+
+    /// Handles a write that the leader could not propose, because it has just stepped down, is
+    /// leaving, or has too many unapplied entries. The follower's path retries until some leader
+    /// accepts the write, which may be this node again.
+    fn handle_declined_write(
+        &mut self,
+        request: &AtomicRequest,
+        deadline: Instant,
+    ) -> Result<WriteResult> {
+        // A stopping leader may never get a successor, so the retries could fail the whole batch.
+        if self.parts.driver.is_stopping() {
+            return Err(self.refuse(request));
+        }
+        self.write_as_follower(request, deadline)
+    }
+
+    /// Refuses `request` on a node that has been removed, because no leader would take it.
+    fn check_not_removed(&self, request: &AtomicRequest) -> Result<()> {
+        if self.parts.driver.is_removed() {
+            return Err(self.refuse(request));
+        }
+        Ok(())
+    }
+
+    /// Returns the error that refuses `request` alone. Failing the whole batch instead would leave
+    /// the client in doubt about the batch's earlier writes.
+    fn refuse(&self, request: &AtomicRequest) -> Error {
+        let kind =
+            if is_client_write(request) { RefusedRequest::Write } else { RefusedRequest::Read };
+        self.parts.refusals.unavailable_error(kind)
+    }
+}
+
+/// Reads during a state transfer.
+impl PendingReads {
+    /// Whether a state transfer has changed the store since the reads began. A transfer changes
+    /// keys in no particular order, so a read could have seen a later write and missed an earlier
+    /// one (the undisturbed-read rule of [`crate::raft::state_transfer`]).
     ///
-    /// After an error, none of the replies may be sent, and any further request in the batch fails.
-    pub(crate) fn finish(&mut self) -> Result<()> {
-        self.check_not_failed()?;
-        let deadline = self.forwarder.request_deadline();
-        self.flush_proposal(deadline)?;
+    /// The leader's reads need this check too. The commit of a write proves that this node led when
+    /// the batch arrived, but not that it still led while it read.
+    fn overlap_transfer(&self, applier: &Applier) -> bool {
+        let has_changed_since = |epoch| applier.transfer_epoch() != epoch;
 
-        let leader_read_term = self.pending.term_to_confirm();
-        self.pending.leader_read_term = None;
-
-        // Start the read round before waiting for the writes, so that the two waits overlap.
-        let read_round = leader_read_term.and_then(|term| self.start_read_round_in(term));
-
-        self.wait_for_writes(deadline)?;
-
-        let leader_reads_are_valid = match read_round {
-            Some(round) => {
-                trace!("waiting for a majority to confirm read round {}", round.number);
-                let outcome = self.driver.wait_until(WaitCondition::ReadConfirmed(round), deadline);
-                outcome == WaitOutcome::Succeeded
-            }
-            // Either no read needs a round, or this node has lost its leadership since.
-            None => leader_read_term.is_none(),
-        };
-        let follower_reads_are_valid = match self.pending.follower_read.take() {
-            Some(Ok(epoch)) => self.applier.transfer_epoch() == epoch,
+        let overlaps_as_leader = self.as_leader.is_some_and(|reads| has_changed_since(reads.epoch));
+        let overlaps_as_follower = match self.as_follower {
+            Some(Ok(epoch)) => has_changed_since(epoch),
             // Reads without a read index have already failed on their own.
-            Some(Err(_)) | None => true,
+            Some(Err(_)) | None => false,
         };
-
-        let leader_read_epoch = self.pending.leader_read_epoch.take();
-        let is_store_replaced =
-            leader_read_epoch.is_some_and(|epoch| self.applier.transfer_epoch() != epoch);
-
-        if !leader_reads_are_valid || !follower_reads_are_valid || is_store_replaced {
-            return Err(self.fail());
-        }
-        Ok(())
+        overlaps_as_leader || overlaps_as_follower
     }
+}
 
-    /// Starts a read round to confirm that this node is still the leader of `term`. Returns `None`
-    /// if it already knows that it is not.
+/// Failing a batch.
+impl ClientBatch {
+    /// Returns the error with which the whole batch has failed, if it has.
     #[inline]
-    fn start_read_round_in(&self, term: Term) -> Option<ReadRound> {
-        let round = self.driver.change_replica(Replica::start_read_round);
-        round.filter(|round| round.term == term)
+    pub(crate) fn check_not_failed(&self) -> Result<()> {
+        self.pending.check_not_failed()
     }
+}
 
-    /// Waits until the entries that the batch depends on are committed.
-    ///
-    /// They need not be applied, because every read applies the committed entries first. So a write
-    /// is not delayed while another client's large `MSET` is being applied.
-    fn wait_for_writes(&mut self, deadline: Instant) -> Result<()> {
-        let ranges = mem::take(&mut self.pending.awaited_entries);
-        for range in &ranges {
-            trace!("waiting for entry {} to be committed", range.last.index);
-            let outcome = self.driver.wait_until(WaitCondition::Committed(range.last), deadline);
-
-            // The writes certainly had no effect only if a new leader has replaced all of them. It
-            // may have kept the first entry and replaced the last, so check both. Remember a write
-            // that was committed too, so that a later failure of the batch does not say `not
-            // stored`.
-            let all_superseded = outcome == WaitOutcome::Superseded
-                && ranges.len() == 1
-                && self.is_superseded(range.first);
-            if !all_superseded {
-                self.pending.may_have_committed = true;
-            }
-
-            if outcome != WaitOutcome::Succeeded {
-                return Err(self.fail());
-            }
-            trace!("entry {} is committed", range.last.index);
-        }
-        Ok(())
-    }
-
-    fn is_superseded(&self, entry: EntryId) -> bool {
-        self.driver.inspect_replica(|replica| replica.entry_outcome(entry))
-            == WaitOutcome::Superseded
-    }
-
-    /// Whether a write of the batch has taken effect, or still may.
-    fn may_take_effect(&self) -> bool {
-        self.pending.may_have_committed || !self.pending.awaited_entries.is_empty()
-    }
-
-    /// Marks the whole batch as failed, and returns its error. The error replaces the replies of
-    /// writes that are already buffered, so it has to be true of every write in the batch.
-    fn fail(&mut self) -> Error {
-        let error = if !self.pending.has_client_writes {
-            self.refusals.unavailable_error(RefusedRequest::Read)
-        } else if self.may_take_effect() {
-            self.refusals.outcome_unknown_error()
+impl PendingBatch {
+    /// Marks the whole batch as failed, and returns its error. The error replaces the replies that
+    /// are held back, so it has to be true of every write in the batch: it says `not stored` only
+    /// if none of them can have taken effect.
+    fn fail(&mut self, parts: &Parts) -> Error {
+        let error = if !self.writes.has_client_write {
+            parts.refusals.unavailable_error(RefusedRequest::Read)
+        } else if self.writes.may_take_effect() {
+            parts.refusals.outcome_unknown_error()
         } else {
-            self.refusals.unavailable_error(RefusedRequest::Write)
+            parts.refusals.unavailable_error(RefusedRequest::Write)
         };
 
-        self.pending.failure = Some(error.refusal());
+        self.failure = Some(error.refusal());
         error
     }
+
+    #[inline]
+    fn check_not_failed(&self) -> Result<()> {
+        match &self.failure {
+            Some(refusal) => Err(Error::Refused(refusal.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails the batch before it forwards a write, if one of its reads is bound to fail it later.
+    ///
+    /// A client pipelines `GET` and `SET` to leader A, which steps down between the two. No round
+    /// can confirm the `GET` now, so the batch will fail. If A forwarded the `SET` first, the error
+    /// would have to be `outcome unknown`. By failing now, A can say `not stored`.
+    fn check_reads_can_be_confirmed(&mut self, parts: &Parts) -> Result<()> {
+        let read_term = self.reads.term_to_confirm(&self.writes);
+        if read_term.is_some() && read_term != parts.driver.ready_leader_term() {
+            return Err(self.fail(parts));
+        }
+        Ok(())
+    }
+
+    /// Whether to stop offering writes that no leader has accepted. If all nodes are stopped at
+    /// once, no leader ever will, and retrying would hold up the stop. But giving up fails the
+    /// batch, so keep trying if that would put an earlier write in doubt.
+    fn should_withdraw_writes(&self, driver: &Driver) -> bool {
+        driver.is_stopping() && !self.writes.may_take_effect()
+    }
+}
+
+impl PendingWrites {
+    /// Whether a write of the batch has taken effect, or still may.
+    fn may_take_effect(&self) -> bool {
+        self.may_have_committed || !self.awaited_entries.is_empty()
+    }
+}
+
+/// Whether it is certain that a new leader has replaced every entry in `ranges`. `last_outcome` is
+/// that of the last entry of a range. With several ranges, the answer is a cautious no.
+fn are_all_superseded(ranges: &[EntryRange], last_outcome: WaitOutcome, driver: &Driver) -> bool {
+    let [range] = ranges else {
+        return false;
+    };
+    if last_outcome != WaitOutcome::Superseded {
+        return false;
+    }
+
+    // The new leader may have kept the first entry and replaced the last, so check both.
+    let first_outcome = driver.inspect_replica(|replica| replica.entry_outcome(range.first));
+    first_outcome == WaitOutcome::Superseded
 }

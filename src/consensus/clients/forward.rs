@@ -37,8 +37,9 @@
 //! clients retry. Its reply gives the index and term of the new entries. A write has taken effect
 //! once its entry is committed, and never will if another entry is committed at that index.
 //!
-//! The leader's own clients normally skip all this: see `ClientBatch::write`. Their writes come
-//! here only if they were buffered before an election, or if the leader has no room for them yet.
+//! The leader's own clients normally skip all this: see `ClientBatch::write_as_leader`. Their
+//! writes come here only if they were buffered before an election, or if the leader has no room for
+//! them yet.
 //!
 //! [`Proposal`]: crate::consensus::state_machine::request::Proposal
 //! [`ForwardBatch`]: super::forward_queue::ForwardBatch

@@ -56,7 +56,7 @@ fn a_batch_with_one_committed_and_one_replaced_write_has_an_unknown_outcome() {
 
         // Before a `SCAN`, a connection waits for its writes without sending their replies.
         if waits_in_between {
-            batch.finish().expect("the first write is committed");
+            batch.wait_for_earlier_requests().expect("the first write is committed");
         }
         write(&leader, b"second", &mut batch);
         depose(&leader);
