@@ -114,7 +114,7 @@ impl ScriptRunner {
                         Some(value.map_or("no value".into(), notation::text))
                     }
                     WaitOutcome::Succeeded | WaitOutcome::Pending => None,
-                    WaitOutcome::Superseded => Some("must start over".into()),
+                    WaitOutcome::Superseded => Some("read round failed".into()),
                     WaitOutcome::Unknown => panic!("a read round is never forgotten"),
                 }
             }
