@@ -64,13 +64,13 @@ pub(super) fn check_log_applied(client: &mut Client) -> Result<Option<String>> {
         return Ok(None);
     }
 
-    let reason = unapplied_reason(client, &log)?;
+    let reason = unapplied_reason(client, &log, target)?;
     let entries = if unapplied == 1 { "entry".into() } else { format!("{unapplied} entries") };
     Ok(Some(format!("the last {entries} of the log, {reason}")))
 }
 
-/// Explains why the node has not applied the end of the log, and what the user can do about it.
-fn unapplied_reason(client: &mut Client, log: &RaftLogInfo) -> Result<String> {
+/// Explains why the node has not applied the log up to `target`, and what the user can do about it.
+fn unapplied_reason(client: &mut Client, log: &RaftLogInfo, target: Index) -> Result<String> {
     let server = info(client, "server")?;
     let persistence = info(client, "persistence")?;
     let port = info_field(&server, "tcp_port").unwrap_or_default();
@@ -90,7 +90,7 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo) -> Result<String> {
     } else if log.entries_missing > 0 {
         "which this node has not received yet: try again later, or export from another node"
             .to_string()
-    } else if log.durable_index < log.last_index {
+    } else if log.has_unwritten_entries_up_to(target) {
         "because this node cannot write them to its disk: free up disk space, or export from \
          another node"
             .to_string()
@@ -147,6 +147,12 @@ impl RaftLogInfo {
         let target = target.min(self.highest_known_index());
         target.saturating_sub(self.applied_index)
     }
+
+    /// Returns whether an entry up to `target` is in the log, but not on the disk. Later entries
+    /// do not count: they may have only just arrived, and a healthy disk takes a moment too.
+    fn has_unwritten_entries_up_to(&self, target: Index) -> bool {
+        self.durable_index < target.min(self.last_index)
+    }
 }
 
 fn required_number(section: &str, name: &str) -> Result<u64> {
@@ -179,5 +185,41 @@ mod tests {
         assert_eq!(not_synced_reason("role:master\r\nnot_ready:starting\r\n"), Some("starting"));
         assert_eq!(not_synced_reason("role:slave\r\nnot_ready:starting\r\n"), None);
         assert_eq!(not_synced_reason("role:master\r\nnot_ready:\r\n"), None);
+    }
+
+    /// A log of ten entries, of which eight are on the disk, six committed and five applied.
+    const LOG: RaftLogInfo = RaftLogInfo {
+        last_index: 10,
+        durable_index: 8,
+        commit_index: 6,
+        applied_index: 5,
+        entries_missing: 0,
+        has_diverged: false,
+    };
+
+    #[test]
+    fn a_stale_export_needs_every_entry_that_the_node_has_or_will_get() {
+        let behind = RaftLogInfo { entries_missing: 7, ..LOG };
+        let diverged = RaftLogInfo { has_diverged: true, ..behind };
+
+        assert_eq!(LOG.highest_known_index(), 10);
+        assert_eq!(behind.highest_known_index(), 13);
+        assert_eq!(diverged.highest_known_index(), 10);
+    }
+
+    #[test]
+    fn an_entry_is_unapplied_until_it_is_applied_or_truncated() {
+        assert_eq!(LOG.unapplied_up_to(5), 0);
+        assert_eq!(LOG.unapplied_up_to(6), 1);
+        assert_eq!(LOG.unapplied_up_to(12), 5);
+    }
+
+    #[test]
+    fn the_disk_is_blamed_only_for_entries_that_the_export_needs() {
+        assert!(!LOG.has_unwritten_entries_up_to(8));
+        assert!(LOG.has_unwritten_entries_up_to(9));
+
+        let truncated = RaftLogInfo { last_index: 8, ..LOG };
+        assert!(!truncated.has_unwritten_entries_up_to(9));
     }
 }
