@@ -19,7 +19,7 @@ pub(crate) enum ConnectionUse {
 
 /// A connection that a client has had since [`super::Client::record_connections`].
 pub(crate) struct RecordedConnection {
-    /// The reply to the `INFO server` with which the connection began.
+    /// The reply to the `INFO` with which the connection began.
     pub(crate) server_info: Response,
     pub(crate) usage: ConnectionUse,
 }

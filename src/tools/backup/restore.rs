@@ -29,9 +29,7 @@ use crate::protocol::resp::parse_integer;
 use crate::tools::common::missing_keys::MissingKeys;
 use crate::tools::common::redis_cluster::is_sharded;
 use crate::tools::common::restarts::RestartDetector;
-use crate::tools::common::server_info::{
-    EvictionCounter, info, info_field, is_ok, request_ok, time_ms,
-};
+use crate::tools::common::server_info::{default_info, info_field, is_ok, request_ok, time_ms};
 use crate::tools::shell::print_stderr;
 
 /// A batch of `SET` requests is sent as one pipeline when it reaches either of these sizes.
@@ -68,7 +66,6 @@ struct RestoreTarget {
     /// The server's version, if it is a Redis older than [`PXAT_VERSION_MIN`].
     outdated_version: Option<String>,
     restart_detector: RestartDetector,
-    eviction_counter: EvictionCounter,
     router: SlotRouter,
 }
 
@@ -77,13 +74,12 @@ impl RestoreTarget {
         let server_time_ms = time_ms(&client.request_checked(&[b"TIME"])?)?;
         let clock_ahead_ms = server_time_ms - now_ms() as i64;
 
-        let server_info = info(client, "server")?;
+        let server_info = default_info(client)?;
         Ok(RestoreTarget {
             clock_ahead_ms,
             is_sharded: is_sharded(&server_info),
             outdated_version: find_outdated_version(&server_info),
-            restart_detector: RestartDetector::start(client, &server_info)?,
-            eviction_counter: EvictionCounter::new(client)?,
+            restart_detector: RestartDetector::start(client, &server_info),
             router: SlotRouter::default(),
         })
     }
@@ -306,10 +302,8 @@ impl Restore {
         self.flush(client)?;
 
         let Some(mut target) = self.target.take() else { return Ok(()) };
-        target.restart_detector.check_no_writes_lost(client)?;
-        target.router.check_no_writes_lost()?;
-
-        self.evicted += target.eviction_counter.count(client)? + target.router.count_evictions()?;
+        self.evicted += target.restart_detector.confirm_writes(client)?;
+        self.evicted += target.router.confirm_writes()?;
         Ok(())
     }
 

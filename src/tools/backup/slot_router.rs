@@ -16,7 +16,7 @@ use crate::base::key_slot::slot;
 use crate::client::{Client, Response};
 use crate::tools::common::redis_cluster::node_address;
 use crate::tools::common::restarts::RestartDetector;
-use crate::tools::common::server_info::{EvictionCounter, info, request_ok};
+use crate::tools::common::server_info::{default_info, request_ok};
 
 /// How often a request is sent. `MOVED` followed by `ASK` takes three attempts, and two nodes may
 /// briefly point at each other when a migration ends.
@@ -35,7 +35,6 @@ struct SlotRoute {
 struct MasterConnection {
     client: Client,
     restart_detector: RestartDetector,
-    eviction_counter: EvictionCounter,
 }
 
 /// The owners of slots, as far as redirects have revealed them, and the connections to them.
@@ -91,19 +90,12 @@ impl SlotRouter {
         Ok(replies)
     }
 
-    /// Fails if one of the masters may have lost the keys that it has accepted.
-    pub(super) fn check_no_writes_lost(&mut self) -> Result<()> {
-        for master in self.masters.values_mut().flatten() {
-            master.restart_detector.check_no_writes_lost(&mut master.client)?;
-        }
-        Ok(())
-    }
-
-    /// Returns how many keys the masters have evicted since the router connected to them.
-    pub(super) fn count_evictions(&mut self) -> Result<u64> {
+    /// Fails if one of the masters may have lost the keys that it has accepted. Otherwise returns
+    /// how many keys the masters have evicted since the router connected to them.
+    pub(super) fn confirm_writes(&mut self) -> Result<u64> {
         let mut evicted = 0;
         for master in self.masters.values_mut().flatten() {
-            evicted += master.eviction_counter.count(&mut master.client)?;
+            evicted += master.restart_detector.confirm_writes(&mut master.client)?;
         }
         Ok(evicted)
     }
@@ -188,10 +180,9 @@ impl SlotRouter {
 impl MasterConnection {
     fn open(seed: &Client, address: &str) -> Result<MasterConnection> {
         let mut client = seed.connect_sibling(address)?;
-        let server_info = info(&mut client, "server")?;
-        let restart_detector = RestartDetector::start(&mut client, &server_info)?;
-        let eviction_counter = EvictionCounter::new(&mut client)?;
-        Ok(MasterConnection { client, restart_detector, eviction_counter })
+        let server_info = default_info(&mut client)?;
+        let restart_detector = RestartDetector::start(&mut client, &server_info);
+        Ok(MasterConnection { client, restart_detector })
     }
 
     fn send(&mut self, database: u32, pipeline: &[Vec<&[u8]>]) -> Result<Vec<Response>> {

@@ -18,7 +18,6 @@ use crate::base::error::Result;
 use crate::client::Client;
 
 /// What a Redis server says about itself in `INFO replication`.
-#[derive(Default)]
 pub(super) struct ReplicationState {
     is_replica: bool,
     is_link_up: bool,
@@ -32,7 +31,7 @@ impl ReplicationState {
         Ok(ReplicationState::parse(&info(client, "replication")?))
     }
 
-    fn parse(section: &str) -> ReplicationState {
+    pub(super) fn parse(section: &str) -> ReplicationState {
         // An id that consists of zeros stands for none.
         let previous_id =
             info_field(section, "master_replid2").filter(|id| id.bytes().any(|byte| byte != b'0'));

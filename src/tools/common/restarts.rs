@@ -5,7 +5,7 @@
 //! `SET` gets its `OK`, although those keys are gone. Likewise, an export misses keys if a load
 //! balancer moves it to a node for which the cursor of its scan means something else.
 //!
-//! Each process reports a random *run id* in `INFO server`. The tools read it:
+//! Each process reports a random *run id* in `INFO`. The tools read it:
 //!
 //! - on every new connection, because the client may go from process A to B and back to A;
 //! - at the end, because a proxy can switch servers and keep the client's connection open.
@@ -19,14 +19,16 @@
 //! - So a client may reconnect to the same process, and try servers that refuse it, any number of
 //!   times.
 //!
-//! A Redis master can also lose writes while it keeps running: see [`super::demotions`].
+//! A Redis master can also lose writes while it keeps running: it may evict keys, or be demoted
+//! (see [`super::demotions`]). Both show as a change in its `INFO`. The baseline for that is the
+//! first `INFO` of the same process, because another process has other counters.
 //!
 //! ## What is left out
 //!
 //! A failover after the last check goes unnoticed.
 
 use super::demotions::ReplicationState;
-use super::server_info::{info, info_field, info_number, parse_info, reply_text};
+use super::server_info::{EvictionCounter, info, info_field, info_number, parse_info, reply_text};
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
 use crate::client::usage::ConnectionUse;
@@ -35,8 +37,6 @@ use crate::client::{Client, Response};
 /// Watches one client from the tool's first request to its last.
 pub(crate) struct RestartDetector {
     first_process: ServerProcess,
-    /// The default, unless the first process is a Redis.
-    first_replication: ReplicationState,
 }
 
 /// The processes that a client has reached.
@@ -50,6 +50,8 @@ struct ProcessHistory {
 /// One connection, and the process that answered when it began.
 struct Visit {
     process: ServerProcess,
+    /// What the process said in `INFO` at that time.
+    server_info: String,
     usage: ConnectionUse,
 }
 
@@ -79,16 +81,10 @@ impl ServerProcess {
 }
 
 impl RestartDetector {
-    /// Starts to watch `client`, which has just fetched `server_info` with `INFO server`.
-    pub(crate) fn start(client: &mut Client, server_info: &str) -> Result<RestartDetector> {
+    /// Starts to watch `client`, which has just fetched `server_info` with a plain `INFO`.
+    pub(crate) fn start(client: &mut Client, server_info: &str) -> RestartDetector {
         client.record_connections(server_info);
-        let first_process = ServerProcess::parse(server_info);
-
-        let mut first_replication = ReplicationState::default();
-        if !first_process.is_kvstore() {
-            first_replication = ReplicationState::fetch(client)?;
-        }
-        Ok(RestartDetector { first_process, first_replication })
+        RestartDetector { first_process: ServerProcess::parse(server_info) }
     }
 
     /// Stops watching a client that has scanned the keys, and may have deleted some. Returns what
@@ -106,7 +102,7 @@ impl RestartDetector {
             ));
         }
 
-        if self.was_demoted_after_writes(&history, client)? {
+        if history.was_demoted_after_writes(client)? {
             return Ok(Some(
                 "any keys that came back when a replica took over from the server: try again on \
                  the new master",
@@ -116,7 +112,8 @@ impl RestartDetector {
     }
 
     /// Stops watching, and fails if the server may lack a write that `client` has had acknowledged.
-    pub(crate) fn check_no_writes_lost(&self, client: &mut Client) -> Result<()> {
+    /// Otherwise returns how many keys the server has evicted since the client first reached it.
+    pub(crate) fn confirm_writes(&self, client: &mut Client) -> Result<u64> {
         let history = ProcessHistory::take(client)?;
 
         let writers = history.find_earlier_processes(ConnectionUse::Written);
@@ -126,33 +123,18 @@ impl RestartDetector {
             return Err(Error::Fatal(message.into()));
         }
 
-        if self.was_demoted_after_writes(&history, client)? {
+        if history.was_demoted_after_writes(client)? {
             return Err(Error::Fatal(format!(
                 "a replica took over from the master {} during the restore, and may have lost the \
                  keys that were written before that; run the restore again",
                 client.address()
             )));
         }
-        Ok(())
-    }
 
-    /// Returns whether the last process is a Redis that may have discarded the client's writes.
-    fn was_demoted_after_writes(
-        &self,
-        history: &ProcessHistory,
-        client: &mut Client,
-    ) -> Result<bool> {
-        let has_written = history.visits.iter().any(|visit| visit.usage == ConnectionUse::Written);
-        if !has_written || history.last_process.is_kvstore() {
-            return Ok(false);
+        match history.find_baseline() {
+            Some(baseline) => EvictionCounter::since(baseline)?.count(client),
+            None => Ok(0),
         }
-
-        // The earlier state of a process that the client has moved to is unknown.
-        let unknown = ReplicationState::default();
-        let is_first_process = history.last_process == self.first_process;
-        let earlier = if is_first_process { &self.first_replication } else { &unknown };
-
-        Ok(ReplicationState::fetch(client)?.may_have_discarded_writes(earlier))
     }
 }
 
@@ -164,10 +146,29 @@ impl ProcessHistory {
 
         let mut visits = Vec::new();
         for connection in client.take_recorded_connections() {
-            let process = ServerProcess::parse(&parse_info(&connection.server_info)?);
-            visits.push(Visit { process, usage: connection.usage });
+            let server_info = parse_info(&connection.server_info)?;
+            let process = ServerProcess::parse(&server_info);
+            visits.push(Visit { process, server_info, usage: connection.usage });
         }
         Ok(ProcessHistory { visits, last_process })
+    }
+
+    /// Returns the first `INFO` of the last process. There is none if a proxy has switched to that
+    /// process in the middle of a connection.
+    fn find_baseline(&self) -> Option<&str> {
+        let first_visit = self.visits.iter().find(|visit| visit.process == self.last_process)?;
+        Some(&first_visit.server_info)
+    }
+
+    /// Returns whether the last process is a Redis that may have discarded the client's writes.
+    fn was_demoted_after_writes(&self, client: &mut Client) -> Result<bool> {
+        let has_written = self.visits.iter().any(|visit| visit.usage == ConnectionUse::Written);
+        if !has_written || self.last_process.is_kvstore() {
+            return Ok(false);
+        }
+
+        let earlier = ReplicationState::parse(self.find_baseline().unwrap_or_default());
+        Ok(ReplicationState::fetch(client)?.may_have_discarded_writes(&earlier))
     }
 
     /// Returns the processes that have had at least `usage`, and that may not be the last one.

@@ -21,6 +21,12 @@ pub(crate) fn info(client: &mut Client, section: &str) -> Result<String> {
     parse_info(&response)
 }
 
+/// Fetches the default sections of `INFO`, which include `server`, `stats` and `replication`. One
+/// request ensures that all of them describe the same process.
+pub(crate) fn default_info(client: &mut Client) -> Result<String> {
+    parse_info(&client.request_checked(&[b"INFO"])?)
+}
+
 /// Returns the text in a reply to `INFO`.
 pub(super) fn parse_info(reply: &Response) -> Result<String> {
     let text = reply_text(b"INFO", reply)?;
@@ -83,24 +89,24 @@ pub(crate) struct EvictionCounter {
 impl EvictionCounter {
     /// Starts to count.
     pub(crate) fn new(client: &mut Client) -> Result<EvictionCounter> {
-        Ok(EvictionCounter { initial_count: evicted_keys(client)? })
+        EvictionCounter::since(&info(client, "stats")?)
+    }
+
+    /// Counts from the moment at which the server has sent `earlier_info`.
+    pub(super) fn since(earlier_info: &str) -> Result<EvictionCounter> {
+        Ok(EvictionCounter { initial_count: info_number(earlier_info, "evicted_keys")? })
     }
 
     /// Returns how many keys the server has evicted since the start, in any database.
     pub(crate) fn count(&self, client: &mut Client) -> Result<u64> {
         let Some(initial_count) = self.initial_count else { return Ok(0) };
-        let Some(total) = evicted_keys(client)? else {
+        let Some(total) = info_number(&info(client, "stats")?, "evicted_keys")? else {
             return Err(Error::Corrupt("unexpected reply to INFO: evicted_keys is missing".into()));
         };
 
         // The total starts again at 0 after a restart or `CONFIG RESETSTAT`.
         Ok(total.checked_sub(initial_count).unwrap_or(total))
     }
-}
-
-fn evicted_keys(client: &mut Client) -> Result<Option<u64>> {
-    let stats = info(client, "stats")?;
-    info_number(&stats, "evicted_keys")
 }
 
 /// Returns how many more bytes the server can use before it evicts keys, or `None` if it never

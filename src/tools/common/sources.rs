@@ -14,7 +14,7 @@ use crate::base::key_slot::SLOTS;
 use crate::client::Client;
 use crate::tools::common::redis_cluster::{ClusterMaster, describe_self, is_sharded, list_masters};
 use crate::tools::common::restarts::RestartDetector;
-use crate::tools::common::server_info::{info, info_field};
+use crate::tools::common::server_info::{default_info, info, info_field};
 
 /// A server whose keys are to be scanned.
 pub(in crate::tools) struct KeySource {
@@ -35,8 +35,8 @@ impl KeySources {
     pub(in crate::tools) fn find(mut seed: Client) -> Result<KeySources> {
         let mut sources = KeySources { servers: Vec::new(), gaps: Vec::new() };
 
-        let server_info = info(&mut seed, "server")?;
-        let mut seed = KeySource::new(seed, &server_info)?;
+        let server_info = default_info(&mut seed)?;
+        let mut seed = KeySource::new(seed, &server_info);
         if is_sharded(&server_info) {
             sources.add_masters(seed)?;
         } else {
@@ -99,17 +99,17 @@ impl KeySources {
 }
 
 impl KeySource {
-    /// `server_info` is the `INFO server` that `client` has just fetched.
-    fn new(mut client: Client, server_info: &str) -> Result<KeySource> {
-        let restart_detector = RestartDetector::start(&mut client, server_info)?;
-        Ok(KeySource { client, restart_detector, master: None })
+    /// `server_info` is the `INFO` that `client` has just fetched.
+    fn new(mut client: Client, server_info: &str) -> KeySource {
+        let restart_detector = RestartDetector::start(&mut client, server_info);
+        KeySource { client, restart_detector, master: None }
     }
 
     fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
         let mut client = seed.connect_sibling(address)?;
-        let server_info = info(&mut client, "server")?;
+        let server_info = default_info(&mut client)?;
 
-        let mut server = KeySource::new(client, &server_info)?;
+        let mut server = KeySource::new(client, &server_info);
         server.master = describe_self(&mut server.client)?;
         Ok(server)
     }
