@@ -31,6 +31,8 @@
 //!   directory without it is valid.
 //! - Recovery only restores bytes that the log itself once had at the same offset. The checksum of
 //!   a frame ties it to the salt of its segment, and the second checksum ties it to its offset.
+//!
+//! Without this file, damage that turns the last frames into zeros looks like unused space.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
