@@ -42,6 +42,17 @@ pub(super) fn is_proc_mounted() -> bool {
     Path::new("/proc/self/stat").exists()
 }
 
+/// Raises this process's limit on open files to `count`, and returns whether the hard limit allows
+/// that. If not, reports a [`skip`].
+pub fn have_open_files(count: usize) -> bool {
+    let limit = rlimit::increase_nofile_limit(count as u64).unwrap_or(0);
+    let is_enough = limit >= count as u64;
+    if !is_enough {
+        skip(&format!("this machine does not allow {count} open files"));
+    }
+    is_enough
+}
+
 /// Returns whether `path` exists in [`clients_folder`]. If not, reports a [`skip`].
 pub fn have_client(path: &str) -> bool {
     let is_installed = clients_folder().join(path).exists();

@@ -3,11 +3,13 @@
 //! Most tests use a child process ([`Server`]), because that is what users run. A test that must
 //! restart its server uses a [`Node`] instead.
 
+use std::cell::RefCell;
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::thread::JoinHandle;
@@ -183,18 +185,46 @@ pub fn open_node(data_dir: &Path, mut configuration: Configuration) -> kvstore::
 }
 
 /// Starts a fake server, and returns its port. It calls `handler` in a new thread for each
-/// connection, until the test process exits.
+/// connection. The port is closed when the calling thread ends, which is the end of the test.
 pub fn listen(handler: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
     let port = listener.local_addr().expect("get the bound address").port();
 
+    let is_closed = Arc::new(AtomicBool::new(false));
+    let fake_server = FakeServer { port, is_closed: Arc::clone(&is_closed) };
+    FAKE_SERVERS.with_borrow_mut(|servers| servers.push(fake_server));
+
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
+            if is_closed.load(Ordering::SeqCst) {
+                return;
+            }
             let handler = handler.clone();
             thread::spawn(move || handler(stream));
         }
     });
     port
+}
+
+thread_local! {
+    /// The fake servers of the test that runs in this thread. If they lived as long as the process,
+    /// those of all tests together would use up the 256 open files that some systems allow.
+    static FAKE_SERVERS: RefCell<Vec<FakeServer>> = RefCell::default();
+}
+
+/// Closes the port of a fake server when it is dropped.
+struct FakeServer {
+    port: u16,
+    is_closed: Arc<AtomicBool>,
+}
+
+impl Drop for FakeServer {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+
+        // Only a connection wakes the thread that waits in `accept`.
+        let _ = TcpStream::connect(("127.0.0.1", self.port));
+    }
 }
 
 /// A handler for [`listen`] that reads until the client disconnects, and sends nothing.

@@ -6,9 +6,12 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    RawConnection, Server, encode_pipeline, measure_with_retries, median, resident_bytes, signal,
-    skip, test_cases,
+    RawConnection, Server, encode_pipeline, have_open_files, measure_with_retries, median, require,
+    resident_bytes, signal, skip, test_cases,
 };
+
+/// For the files and sockets of this process, apart from the connections that a test counts.
+const SPARE_DESCRIPTORS: usize = 200;
 
 test_cases! {
     a_thousand_idle_connections_are_held_while_others_are_served => check_idle_connections(1_000);
@@ -28,6 +31,7 @@ fn a_burst_of_connections_waits_in_the_listen_backlog() {
     if kernel_limit.trim().parse().unwrap_or(0) < BURST_SIZE {
         return skip(&format!("net.core.somaxconn is below {BURST_SIZE}, or unknown"));
     }
+    require!(have_open_files(BURST_SIZE + SPARE_DESCRIPTORS));
     let server = Server::start(&[]);
     let address = server.address().parse().expect("the address is valid");
 
@@ -53,14 +57,9 @@ fn check_idle_connections(count: usize) {
     const BYTES_PER_CONNECTION_MAX: u64 = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
     // No slowdown is expected. The margin is for noise in the measurement.
     const RELATIVE_THROUGHPUT_MIN: f64 = 0.7;
-    // For the files and sockets of this process, and for the clients whose speed is measured.
-    const SPARE_DESCRIPTORS: u64 = 200;
     const SPARE_CONNECTIONS: usize = 10;
 
-    let descriptors = count as u64 + SPARE_DESCRIPTORS;
-    if rlimit::increase_nofile_limit(descriptors).unwrap_or(0) < descriptors {
-        return skip(&format!("this machine does not allow {descriptors} open files"));
-    }
+    require!(have_open_files(count + SPARE_DESCRIPTORS));
     let empty = Server::start(&[]);
     let crowded = Server::start(&["--max-connections", &(count + SPARE_CONNECTIONS).to_string()]);
     empty.connect().set("k", "v");

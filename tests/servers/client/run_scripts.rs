@@ -11,7 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use crate::common::{
-    Node, Output, Server, folder_with_scripts, free_port, repository, run, spawn, write_with_mode,
+    Node, Output, Server, folder_with_scripts, free_port, have_open_files, repository, require,
+    run, spawn, write_with_mode,
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
@@ -162,6 +163,7 @@ fn the_scripts_work_without_permission_to_execute() {
 /// Each connection needs a file descriptor, and the usual soft limit allows few of them.
 #[test]
 fn the_server_script_raises_the_descriptor_limit() {
+    require!(have_open_files(1_000));
     let scripts = folder_with_scripts();
     let script = "ulimit -n 1000 && ulimit -S -n 256 && exec ./run_server.sh 0";
     let mut shell = Command::new("sh");

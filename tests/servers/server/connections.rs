@@ -248,6 +248,7 @@ fn failing_accepts_neither_spin_nor_end_the_process() {
     const CPU_TIME_MAX: Duration = Duration::from_millis(300);
     // The server logs one line per second.
     const LOG_LINES_MAX: usize = 3;
+    const PLENTY_OF_FILES: usize = 100;
 
     require!(have("prlimit", "util-linux") && have_proc("resources"));
     let (mut server, mut admitted) = start_and_connect(&[]);
@@ -265,7 +266,7 @@ fn failing_accepts_neither_spin_nor_end_the_process() {
     admitted.assert_reply("PING\n", "PONG\n");
 
     // The waiting clients are served once there are descriptors again.
-    set_open_files_limit(&server, OPEN_FILES_HARD_LIMIT);
+    set_open_files_limit(&server, PLENTY_OF_FILES);
     for connection in &mut waiting {
         connection.assert_reply("PING\n", "PONG\n");
     }
@@ -369,13 +370,10 @@ fn format_peer_hello(node_id: u64) -> String {
     )
 }
 
-/// The hard limit that [`set_open_files_limit`] sets. The soft limit can be raised up to this.
-const OPEN_FILES_HARD_LIMIT: usize = 20_000;
-
 /// Changes how many files a running server may have open.
 fn set_open_files_limit(server: &Server, limit: usize) {
     let pid = server.pid();
-    let prlimit = format!("prlimit --pid={pid} --nofile={limit}:{OPEN_FILES_HARD_LIMIT}");
+    let prlimit = format!("prlimit --pid={pid} --nofile={limit}:");
     run(&mut command_from(prlimit), "").success();
 }
 
