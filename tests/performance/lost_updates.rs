@@ -1,5 +1,5 @@
 //! Measures how many updates are lost when clients write to any node, and when they route each key
-//! by its hash slot. This is the experiment in `src/book/manual/balancing.md`.
+//! by its hash slot. `src/book/manual/balancing.md` explains why that loses fewer.
 //!
 //! It is a separate binary, so that no other test runs at the same time.
 

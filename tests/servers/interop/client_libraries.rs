@@ -111,7 +111,7 @@ fn a_refused_transaction_is_an_error_and_stores_nothing() {
 }
 
 /// Some libraries resend a write when its reply is lost. It may then be applied twice, with another
-/// client's write in between. `src/book/manual/consensus.md` explains how to turn that off.
+/// client's write in between. `src/book/manual/clients.md` explains how to turn that off.
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn a_write_without_a_reply_is_not_retried_with_the_documented_settings() {
