@@ -290,46 +290,95 @@ fn corrupt_proposal_error(reason: &str) -> Error {
 
 // Encoding and decoding actions. All codes below are part of the wire format.
 
-// The values of `kind`.
-const SET: u8 = 0;
-const DELETE: u8 = 1;
-const SET_EXPIRY: u8 = 2;
-const INCR_BY: u8 = 3;
-const INCR_BY_FLOAT: u8 = 4;
-const APPEND: u8 = 5;
-const SET_RANGE: u8 = 6;
-const READ: u8 = 7;
-const SKIP_IF_EXISTS: u8 = 8;
+/// Gives an enum the methods `to_code` and `from_code`, both from one list of codes.
+///
+/// A decoder needs a catch-all arm for unknown codes, so the compiler cannot tell when it lacks a
+/// variant. The leader would then refuse that variant whenever a follower forwards it. With one
+/// list for both directions, a variant that is missing fails to compile in `to_code`.
+macro_rules! wire_codes {
+    ($name:ident { $($variant:ident = $code:literal,)* }) => {
+        impl $name {
+            fn to_code(self) -> u8 {
+                match self {
+                    $($name::$variant => $code,)*
+                }
+            }
 
-// The values of `condition` for `SET` and `DELETE`.
+            fn from_code(code: u8) -> Option<Self> {
+                match code {
+                    $($code => Some($name::$variant),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+/// The variants of [`Action`], without their fields. Each needs a kind of its own.
+#[derive(Clone, Copy)]
+enum ActionKind {
+    Set,
+    Delete,
+    SetExpiry,
+    IncrBy,
+    IncrByFloat,
+    Append,
+    SetRange,
+    Read,
+    SkipIfExists,
+}
+
+/// The variants of [`Expiry`], without their fields.
+#[derive(Clone, Copy)]
+enum ExpiryKind {
+    Never,
+    Keep,
+    After,
+    At,
+}
+
+wire_codes!(ActionKind {
+    Set = 0,
+    Delete = 1,
+    SetExpiry = 2,
+    IncrBy = 3,
+    IncrByFloat = 4,
+    Append = 5,
+    SetRange = 6,
+    Read = 7,
+    SkipIfExists = 8,
+});
+
+wire_codes!(ExpiryKind {
+    Never = 0,
+    Keep = 1,
+    After = 2,
+    At = 3,
+});
+
+wire_codes!(ResultKind {
+    OkOrNull = 0,
+    Flag = 1,
+    OldValue = 2,
+    Length = 3,
+    Expiry = 4,
+});
+
+// The values of `condition` for `SetExpiry`.
+wire_codes!(ExpiryCondition {
+    Always = 0,
+    IfUnset = 1,
+    IfSet = 2,
+    Later = 3,
+    Sooner = 4,
+    IfSetAndSooner = 5,
+});
+
+// The values of `condition` for `Set` and `Delete`.
 const UNCONDITIONAL: u8 = 0;
 const SET_IF_ABSENT: u8 = 1;
 const SET_IF_PRESENT: u8 = 2;
 const DELETE_IF_EQUAL: u8 = 1;
-
-// The values of `expiry_kind`.
-const EXPIRY_NEVER: u8 = 0;
-const EXPIRY_KEEP: u8 = 1;
-const EXPIRY_AFTER: u8 = 2;
-const EXPIRY_AT: u8 = 3;
-
-// These two enums are encoded with `as u8`, and decoded by indexing into these tables. So each
-// table must list the variants in declaration order, and a new variant must be declared last.
-const RESULT_KINDS: [ResultKind; 5] = [
-    ResultKind::OkOrNull,
-    ResultKind::Flag,
-    ResultKind::OldValue,
-    ResultKind::Length,
-    ResultKind::Expiry,
-];
-const EXPIRY_CONDITIONS: [ExpiryCondition; 6] = [
-    ExpiryCondition::Always,
-    ExpiryCondition::IfUnset,
-    ExpiryCondition::IfSet,
-    ExpiryCondition::Later,
-    ExpiryCondition::Sooner,
-    ExpiryCondition::IfSetAndSooner,
-];
 
 /// The wire fields of an [`Action`]. Those that an action does not use are zero or empty.
 #[derive(Clone, Copy, Default)]
@@ -344,20 +393,30 @@ struct EncodedAction<'a> {
 }
 
 impl EncodedAction<'_> {
+    /// Returns an action of this kind whose other fields are unused.
+    #[inline]
+    fn new(kind: ActionKind) -> Self {
+        EncodedAction { kind: kind.to_code(), ..EncodedAction::default() }
+    }
+
+    #[inline]
+    fn with_result(self, result_kind: ResultKind) -> Self {
+        EncodedAction { result_kind: result_kind.to_code(), ..self }
+    }
+
     #[inline]
     fn with_expiry(self, expiry: Expiry) -> Self {
-        match expiry {
-            Expiry::Never => EncodedAction { expiry_kind: EXPIRY_NEVER, ..self },
-            Expiry::Keep => EncodedAction { expiry_kind: EXPIRY_KEEP, ..self },
-            Expiry::After(ms) => EncodedAction { expiry_kind: EXPIRY_AFTER, number: ms, ..self },
-            Expiry::At(ms) => EncodedAction { expiry_kind: EXPIRY_AT, number: ms, ..self },
-        }
+        let (kind, number) = match expiry {
+            Expiry::Never => (ExpiryKind::Never, 0),
+            Expiry::Keep => (ExpiryKind::Keep, 0),
+            Expiry::After(ms) => (ExpiryKind::After, ms),
+            Expiry::At(ms) => (ExpiryKind::At, ms),
+        };
+        EncodedAction { expiry_kind: kind.to_code(), number, ..self }
     }
 }
 
 fn encode_action<'a>(action: &Action<'a>) -> EncodedAction<'a> {
-    let unused = EncodedAction::default();
-
     match *action {
         Action::Set { value, expiry, must_exist, answer } => {
             let condition = match must_exist {
@@ -365,30 +424,37 @@ fn encode_action<'a>(action: &Action<'a>) -> EncodedAction<'a> {
                 Some(false) => SET_IF_ABSENT,
                 Some(true) => SET_IF_PRESENT,
             };
-            EncodedAction { kind: SET, result_kind: answer as u8, condition, value, ..unused }
+            EncodedAction { condition, value, ..EncodedAction::new(ActionKind::Set) }
+                .with_result(answer)
                 .with_expiry(expiry)
         }
-        Action::Delete { only: if_equals, answer } => EncodedAction {
-            kind: DELETE,
-            result_kind: answer as u8,
-            condition: if if_equals.is_some() { DELETE_IF_EQUAL } else { UNCONDITIONAL },
-            value: if_equals.unwrap_or_default(),
-            ..unused
-        },
+        Action::Delete { only: if_equals, answer } => {
+            let condition = if if_equals.is_some() { DELETE_IF_EQUAL } else { UNCONDITIONAL };
+            let value = if_equals.unwrap_or_default();
+            EncodedAction { condition, value, ..EncodedAction::new(ActionKind::Delete) }
+                .with_result(answer)
+        }
         Action::SetExpiry { expiry, only: condition, answer } => {
-            let condition = condition as u8;
-            EncodedAction { kind: SET_EXPIRY, result_kind: answer as u8, condition, ..unused }
+            let condition = condition.to_code();
+            EncodedAction { condition, ..EncodedAction::new(ActionKind::SetExpiry) }
+                .with_result(answer)
                 .with_expiry(expiry)
         }
-        Action::IncrBy(number) => EncodedAction { kind: INCR_BY, number, ..unused },
-        Action::IncrByFloat(value) => EncodedAction { kind: INCR_BY_FLOAT, value, ..unused },
-        Action::Append(value) => EncodedAction { kind: APPEND, value, ..unused },
-        Action::SetRange { offset, value } => {
-            EncodedAction { kind: SET_RANGE, number: offset as i64, value, ..unused }
+        Action::IncrBy(number) => {
+            EncodedAction { number, ..EncodedAction::new(ActionKind::IncrBy) }
         }
-        Action::Read(answer) => EncodedAction { kind: READ, result_kind: answer as u8, ..unused },
+        Action::IncrByFloat(value) => {
+            EncodedAction { value, ..EncodedAction::new(ActionKind::IncrByFloat) }
+        }
+        Action::Append(value) => EncodedAction { value, ..EncodedAction::new(ActionKind::Append) },
+        Action::SetRange { offset, value } => {
+            let number = offset as i64;
+            EncodedAction { number, value, ..EncodedAction::new(ActionKind::SetRange) }
+        }
+        Action::Read(answer) => EncodedAction::new(ActionKind::Read).with_result(answer),
         Action::SkipIfExists(count) => {
-            EncodedAction { kind: SKIP_IF_EXISTS, number: count as i64, ..unused }
+            let number = count as i64;
+            EncodedAction { number, ..EncodedAction::new(ActionKind::SkipIfExists) }
         }
     }
 }
@@ -397,17 +463,17 @@ fn encode_action<'a>(action: &Action<'a>) -> EncodedAction<'a> {
 fn decode_action(encoded: EncodedAction<'_>) -> Option<Action<'_>> {
     let EncodedAction { kind, result_kind, condition, expiry_kind, number, value } = encoded;
 
-    let answer = *RESULT_KINDS.get(usize::from(result_kind))?;
-    let expiry = match expiry_kind {
-        EXPIRY_NEVER => Expiry::Never,
-        EXPIRY_KEEP => Expiry::Keep,
-        EXPIRY_AFTER => Expiry::After(number),
-        EXPIRY_AT => Expiry::At(number),
-        _ => return None,
+    let answer = ResultKind::from_code(result_kind)?;
+    let expiry = match ExpiryKind::from_code(expiry_kind)? {
+        ExpiryKind::Never => Expiry::Never,
+        ExpiryKind::Keep => Expiry::Keep,
+        ExpiryKind::After => Expiry::After(number),
+        ExpiryKind::At => Expiry::At(number),
     };
 
-    let action = match kind {
-        SET => {
+    // This `match` must not get a catch-all arm, which would hide a kind without a decoder.
+    let action = match ActionKind::from_code(kind)? {
+        ActionKind::Set => {
             let must_exist = match condition {
                 UNCONDITIONAL => None,
                 SET_IF_ABSENT => Some(false),
@@ -416,21 +482,20 @@ fn decode_action(encoded: EncodedAction<'_>) -> Option<Action<'_>> {
             };
             Action::Set { value, expiry, must_exist, answer }
         }
-        DELETE => {
+        ActionKind::Delete => {
             let if_equals = if condition == DELETE_IF_EQUAL { Some(value) } else { None };
             Action::Delete { only: if_equals, answer }
         }
-        SET_EXPIRY => {
-            let condition = *EXPIRY_CONDITIONS.get(usize::from(condition))?;
+        ActionKind::SetExpiry => {
+            let condition = ExpiryCondition::from_code(condition)?;
             Action::SetExpiry { expiry, only: condition, answer }
         }
-        INCR_BY => Action::IncrBy(number),
-        INCR_BY_FLOAT => Action::IncrByFloat(value),
-        APPEND => Action::Append(value),
-        SET_RANGE => Action::SetRange { offset: usize::try_from(number).ok()?, value },
-        READ => Action::Read(answer),
-        SKIP_IF_EXISTS => Action::SkipIfExists(usize::try_from(number).ok()?),
-        _ => return None,
+        ActionKind::IncrBy => Action::IncrBy(number),
+        ActionKind::IncrByFloat => Action::IncrByFloat(value),
+        ActionKind::Append => Action::Append(value),
+        ActionKind::SetRange => Action::SetRange { offset: usize::try_from(number).ok()?, value },
+        ActionKind::Read => Action::Read(answer),
+        ActionKind::SkipIfExists => Action::SkipIfExists(usize::try_from(number).ok()?),
     };
     Some(action)
 }

@@ -118,6 +118,29 @@ fn a_flush_is_encoded_as_a_delete_of_the_empty_key() {
     assert_eq!(decode_proposals(&golden).expect("the proposal is valid"), [requests]);
 }
 
+/// A round trip cannot notice a changed code, but a node of another release would.
+#[test]
+fn each_action_encodes_to_its_golden_codes() {
+    let mut codes = Vec::new();
+    for operation in transaction().mutations.iter().filter_map(Mutation::operation) {
+        let action = encode_action(&operation.action);
+        codes.push([action.kind, action.result_kind, action.condition, action.expiry_kind]);
+    }
+
+    let golden = [
+        [0, 2, 1, 3], // Set
+        [1, 1, 1, 0], // Delete
+        [2, 1, 5, 1], // SetExpiry
+        [3, 0, 0, 0], // IncrBy
+        [4, 0, 0, 0], // IncrByFloat
+        [5, 0, 0, 0], // Append
+        [6, 0, 0, 0], // SetRange
+        [7, 3, 0, 0], // Read
+        [8, 0, 0, 0], // SkipIfExists
+    ];
+    assert_eq!(codes, golden);
+}
+
 #[test]
 fn proposals_round_trip() {
     let bytes = two_proposals();
