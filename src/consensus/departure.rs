@@ -22,11 +22,66 @@
 //!   answered (`peer_requests`). So the leader cannot exit while a large write is still on its way.
 //! - The link to a removed node finishes its exchange before it ends (`links`).
 //!
-//! # Limits
+//! # The path of a leader's stop
 //!
-//! A node does not wait for what cannot happen. If the others are no majority, a leader only
-//! finishes its writes. If they are no majority even together with this node, as when all nodes are
-//! stopped at once, it stops at once.
+//! These are the functions that run after a leader gets `SIGTERM`. Indentation shows who calls
+//! whom. The steps above `hand_over` are [the same in both modes](crate::node::shutdown). The
+//! leader's *notice* that it has resigned is an ordinary pre-vote.
+//!
+//! ```text
+//! function                          file in src/               what it does
+//! [the thread `main`, on the leader]
+//! run_server                        cli/server.rs              runs the `kvstore` server
+//!  wait_for_shutdown                node/shutdown.rs           returns once a stop is requested
+//!  drain                            server/mod.rs              takes these two steps:
+//!   stop_accepting                  server/mod.rs              1. has the port closed
+//!   close                           node/shutdown.rs           2. makes the last writes safe
+//!    finish_pending_requests        node/shutdown.rs           first ends the long polls
+//!     hand_over                     consensus/replicator.rs    enters Raft mode's code
+//!      wait_until_unneeded          consensus/departure.rs     polls until no duty is left
+//!       perform_duties              consensus/departure.rs     picks a case of the next table
+//!        resign_and_await_successor consensus/departure.rs     takes these three steps:
+//!         can_be_replaced           raft/resignation.rs        1. do the others have the log?
+//!         resign                    raft/resignation.rs        2. steps down for good
+//!         awaits_successor          raft/resignation.rs        3. is there no new leader yet?
+//!        refuse_writes              consensus/departure.rs     can a write still be forwarded?
+//!    fsync_with_timeout             durability/mod.rs          does the last fsync
+//!
+//! [each link's thread, on the leader, once it has resigned]
+//! choose_request                    consensus/link_protocol.rs asks the replica what to send
+//!  next_request_vote                raft/election.rs           finds that it has resigned
+//!   next_notice                     raft/resignation.rs        builds the notice
+//!
+//! [the thread of the leader's connection, on each follower]
+//! handle_request_vote               consensus/peer_requests.rs gets the notice
+//!  handle_request_vote              raft/election.rs           forgets the leader
+//!   handle_inbound_closed           raft/timers.rs             schedules an early election
+//!  wait_for_forwarded_requests      consensus/peer_requests.rs delays the reply until they end
+//!
+//! [the link's thread again, on the former leader]
+//! handle_request_vote_reply         consensus/link_protocol.rs gets the reply
+//!  handle_request_vote_reply        raft/election.rs           does not count it as a vote
+//!   handle_reply                    raft/resignation.rs        notes the follower's answer
+//!
+//! [the thread `raft`, on a follower]
+//! tick                              raft/timers.rs             finds that the election is due
+//!  start_pre_vote                   raft/election.rs           campaigns to be the successor
+//! ```
+//!
+//! # When too few nodes are left
+//!
+//! A node does not wait for what cannot happen. So a leader's duties depend on how many other
+//! voters it is connected to:
+//!
+//! | the connected voters | of three nodes | what the leader does |
+//! |---|---|---|
+//! | are a majority without the leader | both others are up | It resigns, and waits for a successor. |
+//! | are a majority only with the leader | one other is up | It commits its pending writes, and tells the followers so. It does not resign, because the cluster has no majority once it has left. |
+//! | are no majority even with the leader | all are stopped at once | It stops at once, because it can commit nothing more. |
+//!
+//! In the first two cases, the leader also waits until it has answered its own clients.
+//!
+//! # Limits
 //!
 //! A notice looks like any other pre-vote. So a follower whose forwarded write hangs on a dead
 //! connection also delays its pre-vote for that former leader, until the connection times out.

@@ -44,9 +44,17 @@ fn the_tables_of_a_write_and_a_read_in_raft_mode_match_the_code() {
 
 #[test]
 fn the_table_of_the_way_from_a_channel_to_a_socket_matches_the_code() {
-    let tables = read_call_tables("src/replication/link/mod.rs");
-    assert_eq!(tables.len(), 1);
-    assert_callers_match(&tables[0]);
+    assert_only_table_matches("src/replication/link/mod.rs");
+}
+
+#[test]
+fn the_table_of_a_request_from_a_peer_matches_the_code() {
+    assert_only_table_matches("src/node/peer_requests.rs");
+}
+
+#[test]
+fn the_table_of_a_leaders_stop_matches_the_code() {
+    assert_only_table_matches("src/consensus/departure.rs");
 }
 
 #[test]
@@ -64,6 +72,12 @@ fn the_tour_recommends_the_raft_files_of_those_tables() {
         };
         assert!(reading_list.contains(&path), "the reading list lacks {path}");
     }
+}
+
+fn assert_only_table_matches(path: &str) {
+    let tables = read_call_tables(path);
+    assert_eq!(tables.len(), 1);
+    assert_callers_match(&tables[0]);
 }
 
 fn assert_callers_match(rows: &[CallTableRow]) {
