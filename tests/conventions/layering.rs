@@ -31,16 +31,16 @@ const FORWARD_IMPORTS: [ForwardImport; 4] = [
 ];
 
 /// The modules that face users. They must go through `node` instead of importing [`STORAGE`].
-const ABOVE_THE_NODE: [&str; 5] = ["server", "client", "web", "lua", "tools"];
+const FACING_USERS: [&str; 5] = ["server", "client", "web", "lua", "tools"];
 
 /// The modules that hold the data, in memory and on disk.
 const STORAGE: [&str; 2] = ["store", "durability"];
 
-/// The modules that a node is built from, although they are in higher layers than `node`.
-/// They may not import `node`: the simulations run their algorithms without one.
-const BELOW_THE_NODE: [&str; 3] = ["peers", "replication", "consensus"];
+/// The modules that may not import `node`, although they are in higher layers. A node is built from
+/// them, and the simulations run their algorithms without one.
+const RUN_WITHOUT_A_NODE: [&str; 3] = ["peers", "replication", "consensus"];
 
-/// The exceptions to [`BELOW_THE_NODE`]: the files that connect a replication mode to the node.
+/// The exceptions to [`RUN_WITHOUT_A_NODE`]: the files that connect a replication mode to the node.
 const NODE_ADAPTERS: [&str; 5] = [
     "replication/session.rs",
     "replication/transaction.rs",
@@ -112,8 +112,8 @@ impl Layers {
     }
 
     fn may_import(&self, from: &str, to: &str) -> bool {
-        let bypasses_the_node = ABOVE_THE_NODE.contains(&from) && STORAGE.contains(&to);
-        let depends_on_the_node = BELOW_THE_NODE.contains(&from) && to == "node";
+        let bypasses_the_node = FACING_USERS.contains(&from) && STORAGE.contains(&to);
+        let depends_on_the_node = RUN_WITHOUT_A_NODE.contains(&from) && to == "node";
         let is_not_standalone = from == STANDALONE && to != STANDALONE && !FOUNDATION.contains(&to);
         if bypasses_the_node || depends_on_the_node || is_not_standalone {
             return false;
