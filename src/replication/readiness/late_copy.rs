@@ -12,8 +12,10 @@
 //!
 //! The source need not be the seed: it can be another member of A's cluster. But the end of that
 //! member's sync says nothing about the other sources, because it may be receiving the same copy.
-//! If B and C have met before, C is no late source for B at all, although it passes A's records on.
-//! C's first sync was complete long ago.
+//!
+//! Only a member's *first* sync counts. Suppose that C completed its first sync with B while A was
+//! still down. When C later passes A's records on, B takes them for ordinary replication, and does
+//! not wait for C.
 //!
 //! [`LateCopy`] owns this state, and all of it is saved in the [`SeedsFile`]. Only the bootstrap
 //! calls it, under the lock `sources`.
@@ -26,6 +28,12 @@
 //!
 //! Until A has synced, B cannot tell a member of A's cluster from a node that joined B's own
 //! cluster while B was away. B takes either for a late source, which is the safe mistake.
+//!
+//! If a source dies halfway, and a seed that lacks the rest then completes its first sync, B stops
+//! waiting. B is then ready with only a part of the copy.
+//!
+//! If A dials B first, B stays ready after that handshake, although it has none of A's data. B
+//! stops being ready at the latest when A's first records arrive.
 
 use std::collections::BTreeSet;
 

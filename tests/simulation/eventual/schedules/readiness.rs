@@ -16,7 +16,8 @@ use crate::network::NodeIndex;
 /// B starts while its seed A is down, gives up, and becomes ready as a new cluster. When A returns,
 /// and B's link has reached it, B must not be ready again until it has A's data.
 ///
-/// If A dials B first, B stays ready until its own link connects. `cluster.md` states this limit.
+/// If A dials B first, B may stay ready a little longer. `src/replication/readiness/late_copy.rs`
+/// states this limit.
 pub fn a_node_that_finds_its_seed_late_is_unready_until_synced(cluster: &mut Cluster) {
     fn is_ready_as_member(cluster: &Cluster) -> bool {
         let peers = cluster.nodes[B].manager.peers();
