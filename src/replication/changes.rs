@@ -181,7 +181,7 @@ impl Subscriber {
 /// handles to the same feed.
 #[derive(Clone, Debug)]
 pub struct ChangeFeed {
-    /// Comes last in the lock order of [`super::ReplicationManager`].
+    /// Comes last in the [lock order](crate::node#lock-order).
     state: Arc<Mutex<FeedState>>,
     /// The most changes in one channel.
     capacity: usize,

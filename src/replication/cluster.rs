@@ -2,10 +2,10 @@
 //!
 //! [`Cluster`] owns the member list, one [`LinkHandle`] for each of its entries, the feed that
 //! fills the links' channels, and the connections that peers have opened. From the first
-//! [`Cluster::update_links`] on, it guarantees that a link
-//! is subscribed to the feed before any writer learns that the link's member exists. Every other
-//! part reads the cluster, and the manager calls [`Cluster::update_links`] after each change of the
-//! member list. The locks are `members`, then `links`. `inbound` is never locked under either.
+//! [`Cluster::update_links`] on, it guarantees that a link is subscribed to the feed before any
+//! writer learns that the link's member exists. Every other part reads the cluster, and the manager
+//! calls [`Cluster::update_links`] after each change of the member list. Its locks are `members`
+//! and `links` ([lock order](crate::node#lock-order)).
 //!
 //! When node C joins, node A needs a link to C: a change queue, and a worker thread that drains it.
 //! When an operator runs `PEER FORGET` for C, that thread must end. The cluster only works out

@@ -3,7 +3,7 @@
 //! [`MembershipSaver`] owns the last saved copy of the members, the bans, the stable watermark and
 //! the state of the bootstrap. It guarantees that an older copy never replaces a newer one. The
 //! manager calls it after each change of the members, before each stability report, and once a
-//! second. Its lock is `last_saved`, which comes before the member list and is held during a save.
+//! second. Its lock is `last_saved` ([lock order](crate::node#lock-order)), held during a save.
 //!
 //! Node A restarts while its peer B is offline. If A had forgotten B, it would conclude that it is
 //! alone and drop its tombstones, and B would later bring the deleted keys back. So A keeps its

@@ -16,7 +16,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A condition variable that costs one atomic load to signal while no thread is waiting.
 ///
-/// A waiting thread checks its condition with `mutex` locked, so that lock comes before all others.
+/// A waiting thread checks its condition with `mutex` locked, so that lock comes early in the
+/// [lock order](crate::node#lock-order).
 #[derive(Default)]
 pub(super) struct PeerWaiters {
     mutex: Mutex<()>,

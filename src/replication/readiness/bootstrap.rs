@@ -2,8 +2,8 @@
 //!
 //! [`Bootstrap`] owns the answer to "is this node still waiting for data?", and the facts behind
 //! that answer. The links and the peers' connections report each handshake and each sync to it. The
-//! [read gate](super::read_gate) and `/readyz` ask it. Its lock is `sources`, which comes after the
-//! member list.
+//! [read gate](super::read_gate) and `/readyz` ask it. Its lock is `sources`
+//! ([lock order](crate::node#lock-order)).
 //!
 //! Suppose an operator replaces nodes A, B and C one at a time, and moves on whenever `/readyz`
 //! succeeds. A's replacement, N, starts empty with `--peer B`. If N reported ready right away, the

@@ -3,8 +3,8 @@
 //! [`TombstoneCollector`] owns this node's state in the [`stability`] protocol, and the
 //! [`quiet_timers`]. It guarantees that a tombstone stays while a member could still bring the
 //! deleted key back. The maintenance thread calls it once a second, and both ends of a link call it
-//! for `PEER STABLE`. Its locks are `stability`, which comes before the member list, and `timers`,
-//! which comes after.
+//! for `PEER STABLE`. Its locks are `stability` and `timers`
+//! ([lock order](crate::node#lock-order)).
 //!
 //! A client deletes a key on node A while node C is offline. A must keep a *tombstone*, or C would
 //! bring the old value back when it returns. But tombstones use memory, so A cannot keep them
