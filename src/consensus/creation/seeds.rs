@@ -36,7 +36,7 @@ const FOUNDING_INTERVAL: Duration = Duration::from_millis(150);
 const SURVEY_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// Carries a survey to the given seeds: [`Survey::ask`], or a test's replacement for the network.
-type Transport<'a> = &'a dyn Fn(&Survey, &[&str]) -> Vec<Answer>;
+type AskSeeds<'a> = &'a dyn Fn(&Survey, &[&str]) -> Vec<Answer>;
 
 /// Asks the seeds, and answers other nodes.
 pub(crate) struct Surveyor {
@@ -76,7 +76,7 @@ impl Surveyor {
     pub(crate) fn survey_once(
         &self,
         responders: &mut BTreeMap<String, Incarnation>,
-        transport: Transport,
+        ask: AskSeeds,
     ) -> Result<Duration> {
         // A node that creates a cluster by mistake waits three election timeouts before it leads.
         // A survey that times out, plus the pause after it, takes at most half of that time, so the
@@ -86,12 +86,12 @@ impl Surveyor {
         let own = self.own_report()?;
         let pause = match own.standing {
             Standing::Empty { expected: Some(_), .. } => {
-                self.survey_for_founders(&own, transport);
+                self.survey_for_founders(&own, ask);
                 FOUNDING_INTERVAL
             }
             // A cluster that may itself be the mistake must not stop another one.
             Standing::Member(_) if !self.guard.may_be_second_cluster() => {
-                self.survey_vacant_seeds(&own, timeout, responders, transport);
+                self.survey_vacant_seeds(&own, timeout, responders, ask);
                 timeout / 2
             }
             _ => timeout / 2,
@@ -100,11 +100,11 @@ impl Surveyor {
     }
 
     /// Makes one survey, after which this node may create the cluster.
-    fn survey_for_founders(&self, own: &SurveyReport, transport: Transport) {
+    fn survey_for_founders(&self, own: &SurveyReport, ask: AskSeeds) {
         let seeds = &self.configuration.replication.seeds;
         let others: Vec<&str> =
             seeds.iter().map(String::as_str).filter(|seed| *seed != own.address).collect();
-        let answers = self.survey(own, &others, SURVEY_TIMEOUT_MAX, transport);
+        let answers = self.survey(own, &others, SURVEY_TIMEOUT_MAX, ask);
         self.creation.handle_survey_answers(own, &answers);
     }
 
@@ -118,7 +118,7 @@ impl Surveyor {
         own: &SurveyReport,
         timeout: Duration,
         responders: &mut BTreeMap<String, Incarnation>,
-        transport: Transport,
+        ask: AskSeeds,
     ) {
         let links = self.links.handles();
         let mut vacant = Vec::new();
@@ -139,7 +139,7 @@ impl Surveyor {
 
         // Remember the responder only for a seed with a single IP address. A name with several
         // stays vacant, because a new node can appear behind it at any time.
-        let answers = self.survey(own, &vacant, timeout, transport);
+        let answers = self.survey(own, &vacant, timeout, ask);
         for answers_of_seed in answers.chunk_by(|left, right| left.seed == right.seed) {
             let [Answer { seed, report: Ok(report) }] = answers_of_seed else { continue };
 
@@ -157,11 +157,11 @@ impl Surveyor {
         own: &SurveyReport,
         seeds: &[&str],
         timeout: Duration,
-        transport: Transport,
+        ask: AskSeeds,
     ) -> Vec<Answer> {
         let password = self.configuration.passwords.first.as_deref();
         let survey = Survey { own, password, timeout, threads: &self.threads };
-        let mut answers = transport(&survey, seeds);
+        let mut answers = ask(&survey, seeds);
 
         let member_list = lock(self.links.member_list());
         for answer in &mut answers {
