@@ -8,7 +8,10 @@ use std::thread::{self, JoinHandle};
 
 use super::*;
 use crate::command::operation::{Mutation, Operation};
+use crate::config::Settings;
+use crate::consensus::replicator::RaftReplicator;
 use crate::consensus::state_machine::request::{AtomicRequest, Proposal};
+use crate::node::Node;
 
 /// The thread of a client's connection.
 pub(super) struct TestClient<T> {
@@ -46,6 +49,19 @@ impl<T: Send + 'static> TestClient<T> {
         assert!(!self.is_held_back(), "the client is still waiting");
         self.thread.join().expect("the client does not panic")
     }
+}
+
+/// Returns a [`Node`] that serves clients with the replica and the store of `member`.
+pub(super) fn serve_clients(member: &TestNode) -> Node {
+    let consensus = Arc::clone(&member.consensus);
+    let configuration = consensus.configuration.clone();
+    let store = Arc::clone(consensus.applier.store());
+    let replicator = Arc::new(RaftReplicator { consensus });
+
+    let settings = Settings::default();
+    let node = Node::from_parts(configuration, settings, INCARNATION, store, None, replicator);
+    node.serving.open();
+    node
 }
 
 /// Ends `batch`. Once the client has finished without an error, its replies count as sent.

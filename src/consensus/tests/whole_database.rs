@@ -1,29 +1,15 @@
-//! The commands that cover a whole database. They are tested through a [`Node`], because their
+//! The commands that cover a whole database. They are tested through a `Node`, because their
 //! rules are in the node and in its session.
 
+use super::clients::serve_clients;
 use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
 use super::reads::confirm;
 use super::*;
 use crate::base::key_prefix::stored_key;
 use crate::command::operation::{Mutation, Operation};
-use crate::config::Settings;
-use crate::consensus::replicator::RaftReplicator;
 use crate::consensus::state_machine::request::{AtomicRequest, Proposal};
-use crate::node::{ConnectionState, Node};
+use crate::node::ConnectionState;
 use crate::raft::ReadRound;
-
-/// Returns a [`Node`] that serves clients with the replica and the store of `member`.
-fn serve_clients(member: &TestNode) -> Node {
-    let consensus = Arc::clone(&member.consensus);
-    let configuration = consensus.configuration.clone();
-    let store = Arc::clone(consensus.applier.store());
-    let replicator = Arc::new(RaftReplicator { consensus });
-
-    let settings = Settings::default();
-    let node = Node::from_parts(configuration, settings, INCARNATION, store, None, replicator);
-    node.serving.open();
-    node
-}
 
 /// An entry is applied one key at a time, so a count meanwhile could include half of an `MSET`.
 #[test]
