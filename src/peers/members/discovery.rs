@@ -21,6 +21,9 @@
 //!
 //! Whether the responder belongs to this cluster at all is decided in
 //! [`crate::peers::handshake::verdict`].
+//!
+//! Left out: two nodes that swap their addresses while no third is running do not find each other.
+//! One of them needs the other's new address as a seed.
 
 use log::info;
 
