@@ -49,6 +49,11 @@ pub fn normalize_arguments(
         return Err("to restore a backup, run 'kvstore client < FILE'".into());
     }
 
+    // `clap` would only say that it does not know the option.
+    if first == "--demo" {
+        return Err("--demo is an option of the server; run 'kvstore server --demo'".into());
+    }
+
     let Some(tool) = parser.find_subcommand(first) else { return Ok(args) };
     if !TOOLS.contains(&tool.get_name()) {
         return Ok(args);
