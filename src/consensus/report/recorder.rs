@@ -38,7 +38,7 @@ use crate::raft::{
 /// The capacity of the ring buffer. An election among three nodes takes about 20 events on each.
 const EVENTS_MAX: usize = 256;
 
-/// The capacity of the buffer for routine events. A write takes about seven on the leader.
+/// The capacity of the buffer for routine events. A write takes about eight on the leader.
 const ROUTINE_EVENTS_MAX: usize = 64;
 
 /// The fields of an event, with their values as JSON.
@@ -101,6 +101,7 @@ struct Observation {
     last_term: Term,
     durable_index: Index,
     commit_index: Index,
+    applied_index: Index,
     next_tick_ms: u64,
 }
 
@@ -118,6 +119,7 @@ impl Observation {
             last_term: replica.log().last().term,
             durable_index: replica.durable_index(),
             commit_index: replica.commit_index(),
+            applied_index: replica.applied_index(),
             next_tick_ms: replica.next_tick_ms(),
         }
     }
@@ -206,6 +208,9 @@ impl Recorder {
         }
         if after.commit_index > before.commit_index {
             recording.push_routine("commit_index", vec![("index", after.commit_index.to_string())]);
+        }
+        if after.applied_index > before.applied_index {
+            recording.push_routine("applied", vec![("index", after.applied_index.to_string())]);
         }
 
         if after.expects_early_election
