@@ -19,7 +19,6 @@
 //! exact.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use super::workload::AttemptId;
 
@@ -68,19 +67,14 @@ struct CounterWrite {
     parent: Option<AttemptId>,
     /// How many acknowledged increments the value includes.
     included: usize,
-    port: u16,
-    at: Instant,
+    /// The count that this attempt had read.
+    read_count: u64,
 }
 
 /// A node's copy was replaced by a value from another branch.
 pub(super) struct Overwrite {
-    pub(super) old_count: u64,
-    /// The node that accepted the winning write.
-    pub(super) writer_port: u16,
-    /// How long after the replaced write the winning one was made.
-    pub(super) later_by: Duration,
-    /// The first attempt of the losing branch, which identifies that branch.
-    pub(super) branch: AttemptId,
+    /// The count from which both branches continued.
+    pub(super) fork_count: u64,
     /// The acknowledged increments on the losing branch.
     pub(super) dropped: usize,
 }
@@ -88,26 +82,21 @@ pub(super) struct Overwrite {
 impl Lineage {
     /// Records that the node on `port` has acknowledged the increment of `read` by `attempt`.
     pub(super) fn record_acknowledged(&mut self, attempt: AttemptId, read: TaggedCount, port: u16) {
-        self.record_write(attempt, read, port).included += 1;
+        self.record_write(attempt, read).included += 1;
         self.acknowledged += 1;
         self.copies.insert(port, read.incremented_by(attempt));
     }
 
     /// Records that `attempt` may or may not have stored its increment of `read`.
-    pub(super) fn record_unknown(&mut self, attempt: AttemptId, read: TaggedCount, port: u16) {
-        self.record_write(attempt, read, port);
+    pub(super) fn record_unknown(&mut self, attempt: AttemptId, read: TaggedCount) {
+        self.record_write(attempt, read);
     }
 
-    fn record_write(
-        &mut self,
-        attempt: AttemptId,
-        read: TaggedCount,
-        port: u16,
-    ) -> &mut CounterWrite {
+    fn record_write(&mut self, attempt: AttemptId, read: TaggedCount) -> &mut CounterWrite {
         // Another program may have stored a value that names any attempt.
         let parent = read.writer.filter(|writer| self.writes.contains_key(writer));
         let included = self.included_in(read);
-        let write = CounterWrite { parent, included, port, at: Instant::now() };
+        let write = CounterWrite { parent, included, read_count: read.count };
         self.writes.entry(attempt).or_insert(write)
     }
 
@@ -116,29 +105,31 @@ impl Lineage {
     pub(super) fn replace_copy(&mut self, port: u16, new: TaggedCount) -> Option<Overwrite> {
         let old = self.copies.insert(port, new)?;
         let old_write = self.writes.get(&old.writer?)?;
-        let new_write = self.writes.get(&new.writer?)?;
+        if !self.writes.contains_key(&new.writer?) {
+            return None;
+        }
 
         // Walk back along both branches until they meet. `None` sorts before every attempt.
         let mut old_ancestor = old.writer;
         let mut new_ancestor = new.writer;
-        let mut branch = None;
+        let mut first_lost = None;
         while old_ancestor != new_ancestor {
             if old_ancestor > new_ancestor {
-                branch = old_ancestor;
+                first_lost = old_ancestor;
                 old_ancestor = self.writes[&old_ancestor?].parent;
             } else {
                 new_ancestor = self.writes[&new_ancestor?].parent;
             }
         }
 
+        // An ancestor of the old value is not on another branch.
+        if new_ancestor == new.writer {
+            return None;
+        }
+
         let shared = old_ancestor.map_or(0, |ancestor| self.writes[&ancestor].included);
-        Some(Overwrite {
-            old_count: old.count,
-            writer_port: new_write.port,
-            later_by: new_write.at.checked_duration_since(old_write.at)?,
-            branch: branch?,
-            dropped: old_write.included - shared,
-        })
+        let fork_count = self.writes[&first_lost?].read_count;
+        Some(Overwrite { fork_count, dropped: old_write.included - shared })
     }
 
     /// Returns how many acknowledged increments are missing even from the best copy.
@@ -209,13 +200,12 @@ mod tests {
         let latest = increment(&mut lineage, 3, B);
 
         let overwrite = lineage.replace_copy(A, latest).expect("A has lost its branch");
-        assert_eq!(overwrite.old_count, 3);
-        assert_eq!(overwrite.writer_port, B);
-        assert_eq!(overwrite.branch, 1);
+        assert_eq!(overwrite.fork_count, shared.count);
         assert_eq!(overwrite.dropped, 2);
 
         let descendant = increment(&mut lineage, 4, B);
         assert!(lineage.replace_copy(A, descendant).is_none());
+        assert!(lineage.replace_copy(A, shared).is_none());
     }
 
     #[test]
@@ -224,7 +214,7 @@ mod tests {
         let acknowledged = increment(&mut lineage, 0, A);
 
         let stale = TaggedCount::default();
-        lineage.record_unknown(1, stale, A);
+        lineage.record_unknown(1, stale);
         lineage.copies.insert(A, stale.incremented_by(1));
 
         assert_eq!(lineage.copies[&A].count, acknowledged.count);
@@ -236,7 +226,7 @@ mod tests {
         let mut lineage = Lineage::default();
         let read = increment(&mut lineage, 0, A);
 
-        lineage.record_unknown(1, read, A);
+        lineage.record_unknown(1, read);
         lineage.copies.insert(A, read.incremented_by(1));
         let latest = increment(&mut lineage, 2, A);
 

@@ -27,8 +27,8 @@
 //! - A request for the state is answered from memory, so a paused node cannot delay it.
 //! - The page is served on the loopback interface only, whatever `--bind` says. Its requests pass
 //!   the same checks as those to a node: see [`crate::web::authorize`].
-//! - The clients run only while a page is open, and they are not paused. In Raft mode, they start
-//!   paused.
+//! - The clients run only while a page is open and shows the present, and they are not paused. In
+//!   Raft mode, they start paused.
 
 mod faults;
 mod lineage;

@@ -3,7 +3,8 @@
 //! | request | effect |
 //! |---|---|
 //! | `GET /` | returns the page |
-//! | `GET /state.json?after=N` | returns the nodes, the counter, and the events numbered above `N` |
+//! | `GET /first.md` | returns the lesson that follows the demo |
+//! | `GET /state.json` | returns the nodes, the counter and the events; see [`StateQuery`] |
 //! | `POST /nodes/<port>/kill`, `/restart`, `/pause`, `/resume` | acts on a node's process |
 //! | `POST /links/<port>/<port>/cut`, `/heal` | acts on the link between two nodes |
 //! | `POST /clients/pause`, `/resume` | stops or continues the load |
@@ -15,6 +16,7 @@ use std::time::Instant;
 use super::Demo;
 use super::faults::LinkChange;
 use super::watcher::EventNumber;
+use super::workload::AttemptId;
 use crate::base::dates::unix_micros;
 use crate::base::error::{Code, Error, Result};
 use crate::base::locks::lock;
@@ -25,6 +27,8 @@ use crate::tools::local_cluster::node_processes::NodeProcesses;
 use crate::web::page::page_response;
 
 const TEMPLATE: &str = include_str!("page/page.html");
+
+const NEXT_LESSON: &str = include_str!("../../book/first.md");
 
 const STYLE: &str = concat!(
     include_str!("page/style.css"),
@@ -56,12 +60,25 @@ const SCRIPT: &str = concat!(
     include_str!("page/situation.js"),
     include_str!("page/eventual.js"),
     include_str!("page/introduction.js"),
+    include_str!("page/hang_lab.js"),
+    include_str!("page/crash_lab.js"),
     include_str!("page/labs.js"),
     include_str!("page/summary.js"),
     include_str!("page/guide.js"),
     include_str!("page/url.js"),
     include_str!("page/main.js"),
 );
+
+/// The parameters of `GET /state.json`, as in `?after=12&lab_start=40&replaying`. All are optional.
+#[derive(Default)]
+struct StateQuery {
+    /// The page already has the events up to this number.
+    after: EventNumber,
+    /// The first attempt of the lab that is open.
+    lab_start: AttemptId,
+    /// Each poll repeats this, so a page that is reloaded during a replay cannot leave it set.
+    is_replaying: bool,
+}
 
 impl Demo {
     /// Responds to a request that has been authorized.
@@ -74,11 +91,16 @@ impl Demo {
                 check_method(request, "GET, HEAD")?;
                 Ok(page_response(TEMPLATE, STYLE, SCRIPT))
             }
+            ["first.md"] => {
+                check_method(request, "GET, HEAD")?;
+                Ok(HttpResponse::with_body("200", content_type::TEXT, NEXT_LESSON.to_string()))
+            }
             ["state.json"] => {
                 check_method(request, "GET, HEAD")?;
-                let after = parse_after(request.query())?;
+                let query = parse_state_query(request.query())?;
+                self.workload.is_page_replaying.store(query.is_replaying, Ordering::Relaxed);
                 *lock(&self.last_page_request) = Some(Instant::now());
-                Ok(HttpResponse::with_body("200", content_type::JSON, self.state_json(after)))
+                Ok(HttpResponse::with_body("200", content_type::JSON, self.state_json(&query)))
             }
             ["nodes", port, action] => {
                 check_action_request(request)?;
@@ -104,7 +126,7 @@ impl Demo {
         }
     }
 
-    fn state_json(&self, after: EventNumber) -> String {
+    fn state_json(&self, query: &StateQuery) -> String {
         let mode = if self.configuration.raft.is_on { "raft" } else { "eventual" };
         let nodes = self.processes.ports().map(|port| self.node_json(port));
 
@@ -118,8 +140,8 @@ impl Demo {
             ("now_us", unix_micros().to_string()),
             ("nodes", json::array(nodes)),
             ("cuts", faults.cuts_json()),
-            ("counter", self.workload.to_json()),
-            ("events", self.watcher.events_json(after)),
+            ("counter", self.workload.to_json(query.lab_start)),
+            ("events", self.watcher.events_json(query.after)),
         ])
     }
 
@@ -162,12 +184,23 @@ impl Demo {
     }
 }
 
-fn parse_after(query: &[u8]) -> Result<EventNumber> {
-    if query.is_empty() {
-        return Ok(0);
+fn parse_state_query(text: &[u8]) -> Result<StateQuery> {
+    let invalid =
+        || Error::refused("the parameters are after=NUMBER, lab_start=NUMBER and replaying");
+
+    let mut query = StateQuery::default();
+    for parameter in text.split(|byte| *byte == b'&') {
+        if let Some(number) = parameter.strip_prefix(b"after=") {
+            query.after = parse_unsigned(number).ok_or_else(invalid)?;
+        } else if let Some(number) = parameter.strip_prefix(b"lab_start=") {
+            query.lab_start = parse_unsigned(number).ok_or_else(invalid)?;
+        } else if parameter == b"replaying" {
+            query.is_replaying = true;
+        } else if !parameter.is_empty() {
+            return Err(invalid());
+        }
     }
-    let after = query.strip_prefix(b"after=").and_then(parse_unsigned);
-    after.ok_or_else(|| Error::refused("the query must be after=NUMBER"))
+    Ok(query)
 }
 
 /// Fails unless the request is a `POST` without a query. An action has no parameters, and must not

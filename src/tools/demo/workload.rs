@@ -67,6 +67,9 @@ pub(super) struct Workload {
     counter_key: String,
     /// Whether the load is stopped. The audits continue.
     pub(super) is_paused: AtomicBool,
+    /// Whether the page shows a replay. The clients wait for its end, so that the viewer returns to
+    /// the cluster as it was.
+    pub(super) is_page_replaying: AtomicBool,
     tally: Mutex<CounterTally>,
 }
 
@@ -90,6 +93,8 @@ struct CounterAudit {
     lost: usize,
     /// How many increments with an unknown outcome `value` includes.
     stored_unknown: usize,
+    /// In Raft mode, the attempts whose receipts were stored.
+    receipts: BTreeSet<AttemptId>,
 }
 
 impl Workload {
@@ -102,7 +107,12 @@ impl Workload {
 
         // Raft mode has an introduction, in which the viewer sends the first write.
         let is_paused = AtomicBool::new(configuration.raft.is_on);
-        Workload { counter_key, is_paused, tally: Mutex::default() }
+        Workload {
+            counter_key,
+            is_paused,
+            is_page_replaying: AtomicBool::new(false),
+            tally: Mutex::default(),
+        }
     }
 
     /// Returns how many acknowledged increments the last audit has found to be lost.
@@ -125,8 +135,9 @@ impl Workload {
         Some(attempts.len() - 1)
     }
 
-    /// Describes the counter for the page.
-    pub(super) fn to_json(&self) -> String {
+    /// Describes the counter for the page. `lab` has the outcomes of the attempts from `lab_start`
+    /// on, and all other numbers are of the whole run.
+    pub(super) fn to_json(&self, lab_start: AttemptId) -> String {
         let tally = lock(&self.tally);
 
         let first_recent = tally.attempts.len().saturating_sub(RECENT_ATTEMPTS_MAX);
@@ -148,17 +159,15 @@ impl Workload {
             ]));
         }
 
-        let mut fields = vec![
+        let mut fields = tally.outcome_fields(0);
+        fields.extend([
             ("key", json::string(&self.counter_key)),
-            ("acknowledged", tally.count(AttemptOutcome::Acknowledged).to_string()),
-            ("unknown", tally.count(AttemptOutcome::Unknown).to_string()),
-            ("refused", tally.count(AttemptOutcome::Refused).to_string()),
-            ("waiting", tally.count(AttemptOutcome::InFlight).to_string()),
+            ("lab", tally.lab_json(lab_start)),
             ("is_finished", (tally.attempts.len() == ATTEMPTS_MAX).to_string()),
             ("is_paused", self.is_paused.load(Ordering::Relaxed).to_string()),
             ("recent", json::array(recent)),
             ("copies", json::array(copies)),
-        ];
+        ]);
         if let Some(audit) = &tally.last_audit {
             let value = tally.acknowledgments.latest_value(audit.due, audit.value);
             fields.push(("value", value.to_string()));
@@ -171,14 +180,36 @@ impl Workload {
 }
 
 impl CounterTally {
-    fn count(&self, wanted: AttemptOutcome) -> usize {
-        self.attempts.iter().filter(|(_, outcome)| *outcome == wanted).count()
+    /// Counts the attempts from `first` on that have the outcome `wanted`.
+    fn count(&self, wanted: AttemptOutcome, first: AttemptId) -> usize {
+        self.attempts.iter().skip(first).filter(|(_, outcome)| *outcome == wanted).count()
     }
 
-    /// Counts the attempts that have left a receipt, although their outcome is unknown.
-    fn count_stored_unknown(&self, stored: &StoredReceipts) -> usize {
-        let attempts = stored.receipts.iter().filter_map(|attempt| self.attempts.get(*attempt));
+    /// Counts the attempts from `first` on that have left a receipt, although their outcome is
+    /// unknown.
+    fn count_stored_unknown(&self, receipts: &BTreeSet<AttemptId>, first: AttemptId) -> usize {
+        let attempts = receipts.range(first..).filter_map(|attempt| self.attempts.get(*attempt));
         attempts.filter(|(_, outcome)| *outcome == AttemptOutcome::Unknown).count()
+    }
+
+    /// Returns a JSON field for each outcome, with its count among the attempts from `first` on.
+    fn outcome_fields(&self, first: AttemptId) -> Vec<(&'static str, String)> {
+        let outcomes = [
+            AttemptOutcome::Acknowledged,
+            AttemptOutcome::Unknown,
+            AttemptOutcome::Refused,
+            AttemptOutcome::InFlight,
+        ];
+        outcomes.map(|outcome| (outcome.name(), self.count(outcome, first).to_string())).into()
+    }
+
+    fn lab_json(&self, first: AttemptId) -> String {
+        let mut fields = self.outcome_fields(first);
+        if let Some(audit) = &self.last_audit {
+            let stored_unknown = self.count_stored_unknown(&audit.receipts, first);
+            fields.push(("stored_unknown", stored_unknown.to_string()));
+        }
+        json::object(fields)
     }
 
     fn finish_attempt(&mut self, attempt: AttemptId, outcome: AttemptOutcome) {
@@ -232,7 +263,8 @@ impl Demo {
                 continue;
             }
             let is_paused = self.workload.is_paused.load(Ordering::Relaxed);
-            let attempt = if is_paused { None } else { self.workload.begin_attempt(port) };
+            let is_resting = is_paused || self.workload.is_page_replaying.load(Ordering::Relaxed);
+            let attempt = if is_resting { None } else { self.workload.begin_attempt(port) };
 
             if !self.configuration.raft.is_on {
                 if let Some(attempt) = attempt {
@@ -261,7 +293,7 @@ impl Demo {
         // The page takes the next entry in the log for this write's, so no other may be under way.
         // The wait can take seconds, in which the viewer may resume the clients.
         let is_paused = || self.workload.is_paused.load(Ordering::Relaxed);
-        let count_in_flight = || lock(&self.workload.tally).count(AttemptOutcome::InFlight);
+        let count_in_flight = || lock(&self.workload.tally).count(AttemptOutcome::InFlight, 0);
         let in_flight = poll(SETTLE_TIMEOUT, count_in_flight, |count| *count == 0 || !is_paused());
         if !is_paused() {
             return Err(Error::refused("pause the clients first, so that the write is alone"));
@@ -343,9 +375,10 @@ impl Demo {
         let is_newest = tally.last_audit.as_ref().is_none_or(|last| last.started_at < started_at);
         if is_newest {
             let lost = tally.acknowledgments.count_lost(due, &stored);
-            let stored_unknown = tally.count_stored_unknown(&stored);
-            let value = stored.counter;
-            tally.last_audit = Some(CounterAudit { started_at, due, value, lost, stored_unknown });
+            let stored_unknown = tally.count_stored_unknown(&stored.receipts, 0);
+            let StoredReceipts { counter: value, receipts } = stored;
+            tally.last_audit =
+                Some(CounterAudit { started_at, due, value, lost, stored_unknown, receipts });
         }
     }
 
@@ -392,7 +425,7 @@ impl Demo {
             tally.lineage.record_acknowledged(attempt, read, port);
             tally.finish_attempt(attempt, AttemptOutcome::Acknowledged);
         } else {
-            tally.lineage.record_unknown(attempt, read, port);
+            tally.lineage.record_unknown(attempt, read);
             tally.finish_attempt(attempt, AttemptOutcome::of_failure(&result));
         }
     }
@@ -418,22 +451,25 @@ impl Demo {
         let lost = tally.lineage.count_lost();
         let stored_unknown = tally.lineage.unknown_included_in(highest);
         let value = i64::try_from(highest.count).unwrap_or(i64::MAX);
-        tally.last_audit = Some(CounterAudit { started_at, due: 0, value, lost, stored_unknown });
+        tally.last_audit = Some(CounterAudit {
+            started_at,
+            due: 0,
+            value,
+            lost,
+            stored_unknown,
+            receipts: BTreeSet::new(),
+        });
     }
 
     /// Notes the value that a node has now. If that has replaced a different branch of the
-    /// counter's history, records an event from which the page explains which side has won.
+    /// counter's history, records an event from which the page explains the loss.
     fn record_copy(&self, port: u16, copy: TaggedCount) {
         let Some(overwrite) = lock(&self.workload.tally).lineage.replace_copy(port, copy) else {
             return;
         };
 
         let fields = [
-            ("old_count", overwrite.old_count.to_string()),
-            ("new_count", copy.count.to_string()),
-            ("writer_port", overwrite.writer_port.to_string()),
-            ("later_by_us", overwrite.later_by.as_micros().to_string()),
-            ("branch", overwrite.branch.to_string()),
+            ("fork_count", overwrite.fork_count.to_string()),
             ("dropped", overwrite.dropped.to_string()),
         ];
         self.watcher.record(unix_micros(), port, "overwritten", &fields);

@@ -45,7 +45,7 @@ function findLastEntry(own, role, atUs) {
  * report from before the fault. It may have appended more since, so the caption always gives the age.
  */
 function findLastReportedEntry(port, fault, atUs) {
-  const earlier = clusterBeforeFault.get(fault);
+  const earlier = clusterBeforeEvent.get(fault);
   const node = earlier?.nodes.find(candidate => candidate.port === port);
   if (!node?.raft) {
     return { log: EMPTY_LOG, progress: "log unknown" };

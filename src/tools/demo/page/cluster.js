@@ -24,8 +24,8 @@ let events = [];
 /** The supervisor's number for the last event that has arrived. */
 let lastEventNumber = 0;
 
-/** For each event that injected a fault, the `cluster` that the page had seen last, if there was one. */
-const clusterBeforeFault = new WeakMap();
+/** For each fault and each single write, the `cluster` that the page had seen last, if there was one. */
+const clusterBeforeEvent = new WeakMap();
 
 async function sendRequest(path, method) {
   // `location.origin` leaves out a password in the page's URL, which `fetch` would reject.
@@ -38,7 +38,10 @@ async function sendRequest(path, method) {
 }
 
 async function pollCluster() {
-  const response = await sendRequest(`/state.json?after=${lastEventNumber}`, "GET");
+  // The clients rest for as long as the polls say that a replay is open.
+  const replaying = replay === null ? "" : "&replaying";
+  const query = `after=${lastEventNumber}&lab_start=${labRun?.firstAttempt ?? 0}${replaying}`;
+  const response = await sendRequest(`/state.json?${query}`, "GET");
   const state = await response.json();
 
   // Nothing that the page remembers applies to a new demo on the same port.
@@ -50,8 +53,8 @@ async function pollCluster() {
   for (const { number, port, event } of state.events) {
     events.push({ ...event, port });
     lastEventNumber = number;
-    if (INJECTION_KINDS.includes(event.kind)) {
-      clusterBeforeFault.set(events.at(-1), cluster);
+    if (INJECTION_KINDS.includes(event.kind) || event.kind === "request") {
+      clusterBeforeEvent.set(events.at(-1), cluster);
     }
   }
   cluster = state;
@@ -94,6 +97,11 @@ function actOnAllLinks(port, action) {
 /** `action` is "pause" or "resume". */
 function actOnClients(action) {
   return act(`/clients/${action}`);
+}
+
+/** Returns the id that the clients' next request will get. */
+function nextAttemptId() {
+  return (cluster.counter.recent.at(-1)?.id ?? -1) + 1;
 }
 
 function isRaftMode() {

@@ -10,14 +10,22 @@ let writeRequestedAtUs = null;
 function renderCounter() {
   const { counter } = cluster;
 
-  for (const name of ["value", "acknowledged", "unknown", "refused", "waiting"]) {
-    setText(byId(name), (counter[name] ?? 0).toLocaleString("en"));
+  // A lab shows only its own writes. The cards have the counter, which includes the earlier ones.
+  const isRaftLab = labRun !== null && isRaftMode();
+  const outcomes = isRaftLab ? counter.lab : counter;
+  byId("lab-writes").hidden = !isRaftLab;
+  byId("total").hidden = isRaftLab;
+  byId("counter").classList.toggle("only-losses", isSummaryOpen);
+
+  setText(byId("value"), formatNumber(counter.value ?? 0));
+  for (const name of ["acknowledged", "unknown", "refused", "waiting"]) {
+    setText(byId(name), formatNumber(outcomes[name]));
   }
 
   // These outcomes need no explaining until a fault has caused one.
-  const hasHadTrouble = hasFaults() || counter.unknown + counter.refused > 0;
+  const hasHadTrouble = hasFaults() || outcomes.unknown + outcomes.refused > 0;
   byId("other-outcomes").hidden = !hasHadTrouble;
-  setText(byId("surplus"), describeSurplus(counter));
+  setText(byId("surplus"), describeSurplus(outcomes));
 
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;
@@ -112,7 +120,7 @@ function describeAudit(counter, isCurrent) {
     return "finished; restart the demo for more";
   }
   if (isRaftMode()) {
-    return "each is checked against the data";
+    return "in the whole run, checked against the data";
   }
   return counter.lost === 0 ? "at least one copy has every write" : "missing even from the best copy";
 }

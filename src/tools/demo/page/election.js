@@ -83,6 +83,14 @@ function findCause(port, end) {
   return isLongOver ? undefined : cause;
 }
 
+/** Returns the event at which another node voted for the winner. That node's earlier events came with it. */
+function findDecidingVote({ victory }) {
+  return events.find(event => {
+    const isGrant = event.kind === "sent" && event.rpc === "vote" && event.reply === "granted";
+    return isGrant && event.term === victory.term && portOfId(event.peer) === victory.port;
+  });
+}
+
 function electionDurationUs({ start, victory }) {
   return victory.at_us - start.at_us;
 }
@@ -93,14 +101,16 @@ function explainElection(election) {
   const verb = victory.port === oldLeaderPort ? "was elected again" : "took over";
   const duration = formatDuration(electionDurationUs(election));
 
+  let text = describeDelay(election);
+  if (victory.port === oldLeaderPort) {
+    text += " A leader that is elected again keeps its uncommitted entries, and can still commit them.";
+  }
+
   // After an outage, the time since the fault says only how long the viewer has waited.
   if (cause === undefined || outages.length > 0) {
-    return { title: `${victory.port} won term ${victory.term}`, text: describeDelay(election) };
+    return { title: `${victory.port} won term ${victory.term}`, text };
   }
-  return {
-    title: `${victory.port} ${verb}, ${duration} after ${describeFaultEvent(cause)}`,
-    text: describeDelay(election),
-  };
+  return { title: `${victory.port} ${verb}, ${duration} after ${describeFaultEvent(cause)}`, text };
 }
 
 function describeDelay({ victory, oldLeaderPort, start, campaigns, outages }) {
@@ -128,7 +138,7 @@ function describeTrigger(campaign, port, oldLeaderPort) {
   }
   if (campaign.is_early) {
     return `The connection from ${oldLeaderPort ?? "its leader"} closed, so ${port} did not wait for its `
-      + "election timer.";
+      + "election timer. That shortcut is an addition to the Raft paper.";
   }
   if (campaign.silence_us === null) {
     return `${port} knew of no leader, so it asked for votes.`;

@@ -1,6 +1,9 @@
 // Explains what a cluster in eventual mode is doing, as `{ title, text }`. Like situation.js, it looks
 // only at the current state and the recorded events.
 
+const EVENTUAL_PREMISE = "There is no leader here. Each node changes its own copy, and tells the others "
+  + "afterwards. Clients take turns to read the counter from a node, and to store the next number there.";
+
 function explainEventualCluster() {
   if (hasFaults()) {
     return explainDivergence();
@@ -74,8 +77,8 @@ function describeOutlook(running) {
 function explainLosses(start, lostCount) {
   const cause = start === undefined ? "Slow replication" : "That";
   const title = `${cause} cost ${formatCount(lostCount, "acknowledged increment")}`;
-  const rule = "Clients added 1 to copies that lacked each other's writes. When such copies meet, the "
-    + "last write wins, whatever its value.";
+  const rule = "When two copies meet, the last write wins, and the increments that only the other copy had "
+    + "are lost.";
 
   const sinceUs = start?.at_us ?? 0;
   const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > sinceUs);
@@ -84,9 +87,7 @@ function explainLosses(start, lostCount) {
     return { title, text: rule };
   }
 
-  const { port, old_count: oldCount, new_count: newCount, writer_port: writer } = largest;
-  const example = `For example, the ${newCount} that ${writer} stored was `
-    + `${formatDuration(largest.later_by_us)} newer than the ${oldCount} on ${port}, and replaced it. It `
-    + `lacked ${formatCount(largest.dropped, "increment")} that the ${oldCount} included.`;
-  return { title, text: `${rule} ${example}` };
+  const { fork_count: count } = largest;
+  const example = `Two clients both counted from ${count} to ${count + 1}, so two increments became one.`;
+  return { title, text: `${example} ${rule}` };
 }

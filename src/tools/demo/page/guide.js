@@ -5,9 +5,9 @@
 // eventual.js), whichever button has caused the fault. A lab's verdict replaces that explanation until the
 // viewer's next action.
 //
-// Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `points`, `question`,
-// `guesses`, `hidesSeconds`, `grade` and `offersReplay`. A button whose action is null is shown as
-// unavailable.
+// Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `points`, `detail`
+// (a second paragraph), `question`, `guesses`, `grade` and `offersReplay`. A button whose action is null is
+// shown as unavailable.
 
 /**
  * The introduction as `{ stepIndex, firstIndex, hasWritten }`, or null. It shows the logs from `firstIndex`
@@ -15,7 +15,10 @@
  */
 let introduction = null;
 
-/** The open lab as `{ lab, guess, port, trial, verdict }`, or null. The fields are filled in this order. */
+/**
+ * The open lab as `{ lab, firstAttempt, guess, port, trial, verdict }`, or null. The fields are filled in
+ * this order. The lab counts the outcomes of the clients' requests from `firstAttempt` on.
+ */
 let labRun = null;
 
 let isSummaryOpen = false;
@@ -79,7 +82,7 @@ function openLab(lab) {
 }
 
 function createLabRun(lab) {
-  return { lab, guess: null, port: null, trial: null, verdict: null };
+  return { lab, firstAttempt: nextAttemptId(), guess: null, port: null, trial: null, verdict: null };
 }
 
 /** Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. */
@@ -152,8 +155,8 @@ function updateLabRun(injections) {
     return;
   }
 
-  const firstAttempt = (cluster.counter.recent.at(-1)?.id ?? -1) + 1;
-  labRun.trial ??= { port: labRun.port, injections, firstAttempt };
+  labRun.trial ??= { port: labRun.port, firstAttempt: nextAttemptId() };
+  labRun.trial.injections = injections;
   lab.observe?.(labRun.trial);
 
   const result = labRun.verdict === null ? lab.findAnswer(labRun.trial) : undefined;
@@ -168,13 +171,16 @@ function renderGuide() {
   setText(byId("guide-label"), view.label);
   setText(byId("guide-title"), view.title);
   setText(byId("guide-text"), view.text);
+  setText(byId("guide-detail"), view.detail ?? "");
+  byId("next-lesson").hidden = !isSummaryOpen;
   setText(byId("question"), view.question ?? "");
   byId("guide").dataset.grade = view.grade ?? "";
-  document.body.classList.toggle("without-seconds", view.hidesSeconds === true);
 
   // During a fault, the numbers in the text change too often for a screen reader to announce them.
   const isChanging = hasFaults() && view.grade === undefined;
-  byId("guide-text").setAttribute("aria-live", isChanging ? "off" : "polite");
+  for (const id of ["guide-text", "guide-detail"]) {
+    byId(id).setAttribute("aria-live", isChanging ? "off" : "polite");
+  }
 
   const button = byId("guide-action");
   button.hidden = false;
@@ -239,10 +245,16 @@ function chooseView() {
     return explanationView();
   }
 
-  const { port, verdict } = labRun;
+  const { lab, port, trial, verdict } = labRun;
   if (port !== null && injectionsSinceOpening().length === 0) {
     return questionView();
   }
+
+  const stage = trial !== null && verdict === null ? lab.findStage?.(trial) : undefined;
+  if (stage !== undefined) {
+    return { ...stage, label: lab.name };
+  }
+
   const isVerdictNews = verdict !== null && !faultEvents().some(event => event.at_us > verdict.atUs);
   return isVerdictNews ? verdictView() : explanationView();
 }
@@ -253,9 +265,9 @@ function injectionsSinceOpening() {
 
 function introductionView(leader) {
   const { stepIndex } = introduction;
-  const { title, text, sendsWrite, offersReplay } = INTRODUCTION[stepIndex];
+  const { title, text, detail, sendsWrite, offersReplay } = INTRODUCTION[stepIndex];
   const label = `Introduction, ${stepIndex + 1} of ${INTRODUCTION.length}`;
-  const view = { label, title, text: text(leader), offersReplay, hidesSeconds: true };
+  const view = { label, title, text: text(leader), detail: detail?.(leader), offersReplay };
 
   if (sendsWrite && !introduction.hasWritten) {
     return { ...view, button: "Send one write", action: () => sendOneWrite(leader.port) };
@@ -305,10 +317,10 @@ function questionView() {
   return {
     label: labs.length > 1 ? `Lab ${labs.indexOf(lab) + 1} of ${labs.length}` : "Eventual mode",
     title: lab.name,
-    text: lab.setup(port),
+    text: isRaftMode() ? lab.setup(port) : EVENTUAL_PREMISE,
+    detail: isRaftMode() ? "" : lab.setup(port),
     question: lab.question,
     guesses: lab.guesses,
-    hidesSeconds: lab.hidesSeconds,
     button: lab.button(port),
     action: injectFault,
   };
@@ -316,7 +328,7 @@ function questionView() {
 
 function verdictView() {
   const { lab, guess, verdict } = labRun;
-  const view = { ...chooseNextAction(), label: lab.question, text: verdict.reason };
+  const view = { ...chooseNextAction(), label: lab.question, text: verdict.reason, detail: verdict.rule };
 
   if (guess === null) {
     return { ...view, title: `The answer is “${verdict.answer}”`, grade: "none" };

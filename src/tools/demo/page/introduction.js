@@ -3,7 +3,7 @@
 // It runs on the live cluster, with the clients paused. guide.js displays the steps. They give the rules
 // from which the labs' answers can be worked out, but never those answers. A step has:
 //
-// - `title` and `text(leader)`.
+// - `title` and `text(leader)`, and `detail(leader)` if it has a second paragraph.
 // - `reveals`, the parts of the page that are hidden until this step. See `data-hidden` in style.css.
 // - `sendsWrite`, if its button sends the viewer's write. The step is over once that is acknowledged.
 // - `offersReplay`, if it is about that write.
@@ -36,29 +36,40 @@ const INTRODUCTION = [
   {
     title: "A majority commits a write",
     text: () => "The leader commits an entry once a majority, two of the three nodes, has it on disk. Only "
-      + "then does it acknowledge the write to the client. A committed entry is final.",
+      + "then does it acknowledge the write to the client.",
+    detail: () => "A committed entry is final, so each node can apply it to its counter.",
     reveals: ["counter"],
     offersReplay: true,
   },
   {
     title: "Silence starts an election",
-    text: () => "The leader keeps sending heartbeats, and each one refills a follower's election timer. If "
-      + "the timer runs out, the follower asks for votes. The votes of a majority make it the new "
-      + "leader. The first lab shows this.",
+    text: () => "Each heartbeat from the leader restarts a follower's election timer. If the timer runs out, "
+      + "the follower becomes a candidate, and asks for votes.",
+    detail: () => "The timer gets a random length each time. Otherwise, the followers would all ask "
+      + "together, and each would vote for itself.",
     reveals: ["timers", "heartbeats"],
   },
   {
-    title: "Each election begins a term",
-    text: leader => `A term is a numbered period with at most one leader. Term 1 set up the cluster, and `
-      + `this is term ${leader.raft.term}. Each entry carries the term in which it was written. A leader `
-      + "that learns of a higher term steps down.",
+    title: "One vote per term",
+    text: leader => `Each election begins a numbered term, and this is term ${leader.raft.term}. Entries `
+      + "carry their term, and a leader that learns of a higher one steps down.",
+    detail: () => "A node votes only once per term, and the winner needs two of the three votes. So a term "
+      + "cannot have two leaders.",
     reveals: ["terms"],
   },
   {
+    title: "Voters compare logs",
+    text: () => "A node refuses its vote to a candidate whose log is behind its own: one that ends in an "
+      + "older term, or earlier in the same term.",
+    detail: () => "The winner then makes the other nodes' logs match its own.",
+    reveals: [],
+  },
+  {
     title: "Now break it",
-    text: () => "Raft promises that no acknowledged write is ever lost. Start some clients, which together "
-      + "send five writes a second to the nodes in turn, and test that promise in four labs. There, "
-      + "each write is a dot on its node, green once acknowledged.",
+    text: () => "Raft promises that no acknowledged write is lost, as long as a majority of the nodes keep "
+      + "their disks.",
+    detail: () => "Test that in four labs, where clients send five writes a second to the nodes in turn. "
+      + "Each write is a dot on its node, green once acknowledged.",
     reveals: ["audit"],
   },
 ];

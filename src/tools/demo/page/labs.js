@@ -1,12 +1,14 @@
 // The labs. In each, the viewer predicts what a fault will do, injects it, and gets a verdict.
 //
-// The hang comes first, because it is the plain case of the introduction's election timer. A lab has:
+// The first two show Raft's rules of election, and have files of their own. A lab has:
 //
-// - `fault`, which is "kill", "pause" or "cut", and `targetsLeader`, whether it strikes the leader.
+// - `fault`, which is "pause" or "cut", and `targetsLeader`, whether it strikes the leader.
+// - `needsRaft`, unless it runs in eventual mode too.
 // - `setup(port)`, `question` and `guesses`, and `button(port)`, the label of the button for the fault.
-// - `hidesSeconds`, if the numbers of the election timers would answer its question.
+// - `endsWithCrash`, if a kill follows that fault, and `findStage(trial)`, the view that leads to it.
 // - `findAnswer(trial)`, which returns `{ answer, reason }` once the cluster has shown which guess is right.
-//   If another guess is right in part, the result also has `exception: { answer, subject }`.
+//   The result may have the `rule` behind it. If another guess is right in part, it also has
+//   `exception: { answer, subject }`.
 // - `observe(trial)`, if it must remember something that the cluster shows only during the fault.
 // - `isReadyForRepair(trial)`, if the fault may be repaired before the answer is known.
 // - `lesson()`, its line in the summary.
@@ -14,40 +16,43 @@
 // A *trial* is one run of a lab: `{ port, injections, firstAttempt }`. These are the node that was struck,
 // the fault events, and the id of the clients' first request after them.
 
-const HALF_A_SECOND_US = 500_000;
-
-const TIMING_QUESTION = "How long will it take until another node leads?";
-const TIMING_GUESSES = ["Under half a second", "Longer"];
-
 const LABS = [
   {
     id: "hang-lab",
     name: "Hang lab",
     fault: "pause",
     targetsLeader: true,
-    setup: port => `Pause the leader, ${port}. It falls silent, but its connections stay open, like those of `
-      + "a machine that hangs.",
-    question: TIMING_QUESTION,
-    guesses: TIMING_GUESSES,
-    hidesSeconds: true,
+    needsRaft: true,
+    setup: port => `Pause the leader, ${port}, like a machine that hangs. Its heartbeats stop for both `
+      + "followers at the same moment. Watch their election timers.",
+    question: "Will both followers start an election at once?",
+    guesses: ["Yes", "No"],
     button: () => "Pause the leader",
-    lesson: () => "A leader that hangs is replaced once an election timer runs out.",
-    findAnswer: findElectionTime,
-    isReadyForRepair: hasHadElection,
+    lesson: () => "Timers are random, so one node usually goes first. Each node votes once per term, so only "
+      + "one can get a majority.",
+    observe: observeTimers,
+    findAnswer: findWhetherTimersTied,
+    isReadyForRepair: trial => hasHadElection(trial) && findDecidingVote(lastElection) !== undefined,
   },
   {
     id: "crash-lab",
     name: "Crash lab",
-    fault: "kill",
-    targetsLeader: true,
-    setup: port => `Send the leader, ${port}, a real kill -9. Its process ends, and so its connections close `
-      + "at once.",
-    question: TIMING_QUESTION,
-    guesses: TIMING_GUESSES,
-    button: () => "Kill the leader",
-    lesson: () => "A crash closes connections, so the election starts early.",
-    findAnswer: findElectionTime,
-    isReadyForRepair: hasHadElection,
+    fault: "cut",
+    targetsLeader: false,
+    needsRaft: true,
+    endsWithCrash: true,
+    setup: port => `Cut off ${port}, so that it misses some writes. Then kill the leader, and heal the `
+      + "links. The two that are left must elect a new leader.",
+    question: "Can a node that has missed a committed write win?",
+    guesses: [FIRST_TO_ASK_WINS, "No"],
+    button: port => `Cut off ${port}`,
+    lesson: () => "A node that lacks a committed write cannot win, so a new leader has every acknowledged "
+      + "write.",
+    observe: observeMissedEntries,
+    findStage: findCrashLabStage,
+    findAnswer: findWhetherLaggardWon,
+    // Its stages do the waiting. Without a stage, the viewer has left the plan.
+    isReadyForRepair: () => true,
   },
   {
     id: "partition-lab",
@@ -69,12 +74,14 @@ const LABS = [
     name: "Isolated leader lab",
     fault: "cut",
     targetsLeader: true,
+    needsRaft: true,
     setup: port => `Cut both links of the leader, ${port}. It does not know, and keeps adding its clients' `
       + "writes to its log. Heal the links once the others have a new leader.",
     question: "What becomes of the isolated leader's new entries?",
     guesses: ["Committed later", "Dropped"],
     button: () => "Cut off the leader",
-    lesson: () => "Entries that only an old leader has are dropped. None was acknowledged.",
+    lesson: () => "An old leader that follows a new one drops the entries that only it has. None was "
+      + "acknowledged.",
     observe: observeIsolatedLeader,
     findAnswer: findFateOfEntries,
     isReadyForRepair: hasHadElection,
@@ -82,7 +89,7 @@ const LABS = [
 ];
 
 function availableLabs() {
-  return LABS.filter(lab => isRaftMode() || !lab.targetsLeader);
+  return LABS.filter(lab => isRaftMode() || !lab.needsRaft);
 }
 
 /** Returns the port of the node that a lab strikes. `leader` is `undefined` in eventual mode. */
@@ -92,29 +99,18 @@ function chooseTarget(lab, leader) {
 
 /** Whether `injections` are the lab's fault on the node at `port`, and nothing else. */
 function isFaultOfLab(lab, port, injections) {
+  const hasCrash = lab.endsWithCrash && injections.at(-1).kind === "kill";
+  const firstFault = hasCrash ? injections.slice(0, -1) : injections;
+
   const expectedCount = lab.fault === "cut" ? otherNodes(port).length : 1;
-  const areAsAsked = injections.every(event => {
+  const areAsAsked = firstFault.every(event => {
     return event.kind === lab.fault && (event.port === port || event.peer_port === port);
   });
-  return injections.length === expectedCount && areAsAsked;
+  return firstFault.length === expectedCount && areAsAsked;
 }
 
 function hasHadElection({ injections }) {
   return lastElection?.victory.at_us > injections[0].at_us;
-}
-
-function findElectionTime({ port, injections }) {
-  // A leader that is repaired early may win the election itself.
-  if (!injections.includes(lastElection?.cause) || lastElection.victory.port === port) {
-    return undefined;
-  }
-
-  const durationUs = electionDurationUs(lastElection);
-  return {
-    answer: TIMING_GUESSES[durationUs < HALF_A_SECOND_US ? 0 : 1],
-    reason: `It took ${formatDuration(durationUs)} to get a new leader. ${describeDelay(lastElection)} Its `
-      + "log has every committed entry, because no node votes for a log that is behind its own.",
-  };
 }
 
 function findWhetherAcknowledged({ port, firstAttempt }) {
@@ -140,7 +136,7 @@ function findWhetherAcknowledged({ port, firstAttempt }) {
     return { answer: "Yes", reason };
   }
 
-  const others = formatList(otherNodes(port).map(node => node.port));
+  const others = formatPorts(otherNodes(port));
   const reason = `A write is acknowledged only once a majority has it, and ${port} reaches no other node. So `
     + `its clients wait, and get an error. ${others} are a majority, and carry on without it.`;
   return { answer: "No", reason };
@@ -175,7 +171,7 @@ function findFateOfEntries({ port, stranded }) {
   }
 
   const loss = `${port} dropped ${formatIndexes(truncation.first, truncation.last)}, and took the new `
-    + "leader's entries. What it dropped had reached no other node, so it was never committed or "
+    + "leader's entries. The new leader lacked what was dropped, so none of it had been committed or "
     + "acknowledged.";
   if (kept === null) {
     return { answer: "Dropped", reason: loss };

@@ -15,6 +15,7 @@
 //   message.js, diagram.js       draw a step between the cards, and all steps as a sequence diagram
 //   situation.js, eventual.js    explain the state of the cluster, in each mode
 //   introduction.js, labs.js     what a new viewer is led through
+//   hang_lab.js, crash_lab.js    the two labs about elections
 //   summary.js                   the end of the labs
 //   guide.js, url.js             the panel that does the leading and the explaining, and its place
 //
@@ -68,10 +69,7 @@ function render() {
 
 /** Logs are compared one above the other. And on a phone, a triangle has no room for cards with buttons. */
 function chooseArrangement() {
-  if (isRaftMode()) {
-    return document.body.dataset.hidden.split(" ").includes("logs") ? "triangle" : "rows";
-  }
-  return window.innerWidth <= PHONE_WIDTH_MAX ? "rows" : "triangle";
+  return isRaftMode() || window.innerWidth <= PHONE_WIDTH_MAX ? "rows" : "triangle";
 }
 
 /** On a small screen, a button may be far from its effect. This shows the explanation and the nodes. */

@@ -21,8 +21,8 @@ function presentMoment() {
   return { nodes: cluster.nodes, faults: currentFaults() };
 }
 
-/** Returns the moment just after the last of `steps`. `entry` is the write's `{ index, term }`, if any. */
-function momentAfter(steps, entry) {
+/** Returns the moment just after the last of `steps`, with which `recording` begins. */
+function momentAfter(steps, recording) {
   const atUs = steps.at(-1).at_us;
   const faultsSoFar = faultEvents().filter(event => event.at_us <= atUs);
 
@@ -33,7 +33,7 @@ function momentAfter(steps, entry) {
     const role = roleAt(port, atUs);
     const isOfWrite = steps[0].port === CLIENT;
     const { log, ...state } = isOfWrite
-      ? findWriteState(port, entry, steps)
+      ? findWriteState(port, recording, steps)
       : findElectionState(port, role, steps);
     nodes.push({ port, process, report_age_ms: 0, raft: { ...role, ...log }, ...state });
   }
@@ -56,12 +56,26 @@ function roleAt(port, atUs) {
   return { role: hasJustRestarted ? "follower" : role, term };
 }
 
-/** Returns a node's `{ log, progress, tally }` after the last of a write's `steps`. */
-function findWriteState(port, entry, steps) {
+/** Returns a node's `{ log, progress, tally, count }` after the last of a write's `steps`. */
+function findWriteState(port, recording, steps) {
+  const { entry } = recording;
   const progress = findProgress(port, steps);
   const isCounting = progress !== undefined && port === entry.port;
   const tally = isCounting ? countCopies(port, steps) : undefined;
-  return { log: logWith(entry, progress), progress, tally };
+  return { log: logWith(entry, progress), progress, tally, count: findPastCount(port, recording, progress) };
+}
+
+/** Returns a node's counter when a write had made this `progress` there, or `undefined` if it is unknown. */
+function findPastCount(port, { entry, steps }, progress) {
+  // The entry has the new value, and a node applies it directly after the entries before it.
+  if (findProgress(port, steps) === PROGRESS.applied) {
+    rememberEntries(cluster.nodes, candidate => candidate.index === entry.index);
+    const value = knownEntries.get(`${entry.index}/${entry.term}`)?.value;
+    return value && (progress === PROGRESS.applied ? value : value - 1);
+  }
+
+  const earlier = clusterBeforeEvent.get(replay.subject.write)?.nodes.find(node => node.port === port);
+  return earlier?.raft ? findCommittedCount(earlier.raft) : undefined;
 }
 
 /** Returns how far the write's entry has got on a node, or `undefined` if it has not arrived. */
@@ -76,9 +90,10 @@ function logWith(entry, progress) {
   }
 
   const { index, term } = entry;
+  const isCommitted = progress === PROGRESS.committed || progress === PROGRESS.applied;
   return {
     last_index: index,
-    commit_index: progress === PROGRESS.committed ? index : index - 1,
+    commit_index: isCommitted ? index : index - 1,
     terms: [{ term, first_index: index }],
     entries: [{ index, term, kind: "write" }],
   };

@@ -28,7 +28,7 @@ function createNodeRow(parent, { port, address }) {
   appendElement(heading, "span", { class: "term" });
   appendElement(heading, "span", { class: "role" });
 
-  const count = appendElement(card, "p", { class: "count present" });
+  const count = appendElement(card, "p", { class: "count" });
   appendElement(count, "b");
   appendElement(count, "span", { class: "note" }, "its counter");
 
@@ -75,10 +75,12 @@ function updateNodeRow(row, node, step) {
   setText(row.querySelector(".activity"), isActing ? step.label : "");
   updatePastState(row.querySelector(".past-state"), node);
 
+  const count = step === null ? findPresentCount(node) : node.count;
+  setText(row.querySelector(".count b"), formatValue(count ?? "–", COUNT_LENGTH_MAX));
+
   // The link and the buttons act on the node as it is now.
   const liveNode = nodeAt(node.port);
   row.querySelector("a").title = `The keys and metrics of process ${liveNode.pid}`;
-  updateCount(row.querySelector(".count b"), liveNode);
   updateTimer(row.querySelector(".timer"), liveNode);
   updateFaultButtons(row, liveNode);
 }
@@ -149,11 +151,10 @@ function describeLastSeen(node) {
 }
 
 /**
- * Returns a Raft node's copy of the counter: what its last committed write has stored. A node describes
- * only its latest entries, so if none of them tells, this is `undefined`.
+ * Returns the counter of the Raft node with this `log`: what its last committed write has stored. A node
+ * describes only its latest entries, so if none of them tells, this is `undefined`.
  */
-function findCommittedCount(node) {
-  const log = currentLog(node);
+function findCommittedCount(log) {
   const committed = log.entries?.filter(entry => entry.index <= log.commit_index) ?? [];
   const write = committed.findLast(entry => entry.key === cluster.counter.key);
   if (write !== undefined) {
@@ -164,10 +165,9 @@ function findCommittedCount(node) {
   return isUnwritten ? "0" : undefined;
 }
 
-function updateCount(element, node) {
+function findPresentCount(node) {
   const copy = cluster.counter.copies.find(candidate => candidate.port === node.port);
-  const count = isRaftMode() ? findCommittedCount(node) : copy?.count;
-  setText(element, formatValue(count ?? "–", COUNT_LENGTH_MAX));
+  return isRaftMode() ? findCommittedCount(currentLog(node)) : copy?.count;
 }
 
 /** Anyone can store any text in the counter, and the tooltip of its entry has the rest. */

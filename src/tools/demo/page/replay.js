@@ -2,14 +2,14 @@
 //
 // The page shows either the present or the past, never some of each. During a replay, the cards show the
 // moment of the current step (moment.js), its message travels between them (message.js), and a sequence
-// diagram takes the place of the logs (diagram.js).
+// diagram takes the place of the logs (diagram.js). The clients rest meanwhile: see `pollCluster`.
 //
 // The *subject* of a replay is `{ write }` or `{ election }`. A *recording* is what the events say about
 // it: `{ title, lifelines, steps, entry, isGrowing }`. It grows while events arrive.
 
 /** A step is shown for long enough to read its sentence. */
 const STEP_BASE_MS = 600;
-const STEP_MS_PER_CHARACTER = 45;
+const STEP_MS_PER_CHARACTER = 40;
 
 /** A step that repeats an earlier one for another node needs only the time to watch it. */
 const REPEATED_STEP_MS = 1100;
@@ -102,9 +102,9 @@ function stepDurationMs(steps, index) {
 }
 
 function selectStep(index) {
-  const { steps, entry } = replay.recording;
+  const { steps } = replay.recording;
   replay.stepIndex = Math.max(0, Math.min(index, steps.length - 1));
-  replay.moment = momentAfter(steps.slice(0, replay.stepIndex + 1), entry);
+  replay.moment = momentAfter(steps.slice(0, replay.stepIndex + 1), replay.recording);
 }
 
 function goToStep(index) {
@@ -151,12 +151,14 @@ function renderReplay() {
   const playLabel = isPlaying ? "Stop" : "Play";
   setText(byId("play"), isAtEnd ? "Again" : playLabel);
 
-  // The way out becomes the main button only when there is nothing more to see.
+  // When there is nothing more to see, the way out takes the place of Next, and its focus.
   const isFinished = isAtEnd && !recording.isGrowing;
-  byId("step-forward").classList.toggle("primary", !isFinished);
-  byId("step-forward").setAttribute("aria-disabled", isFinished);
+  if (isFinished && document.activeElement === byId("step-forward")) {
+    byId("close-replay").focus({ preventScroll: true });
+  }
+  byId("step-forward").hidden = isFinished;
   byId("close-replay").classList.toggle("primary", isFinished);
-  setText(byId("close-replay"), introduction === null ? "Back to the present" : "Continue");
+  setText(byId("close-replay"), isFinished ? "Continue" : "Close");
 
   // A screen reader should read the steps that the user asks for, but not talk over the rest of the page.
   byId("sentence").setAttribute("aria-live", isPlaying ? "off" : "polite");

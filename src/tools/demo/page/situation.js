@@ -57,7 +57,8 @@ function explainNoMajority() {
   if (leader !== undefined) {
     text += ` ${leader.port} has not noticed yet, and still acts as the leader.`;
   } else if (cluster.nodes.some(node => isResponding(node) && node.raft?.role === "pre-candidate")) {
-    text += " A node first asks whether it could win, and gets no answer. So the term does not rise.";
+    text += " A node first asks whether it could win, and gets no answer. This pre-vote, an addition "
+      + "to the Raft paper, keeps the term from rising.";
   }
   return { title: seconds > 0 ? `No majority for ${seconds} s` : "No majority", text };
 }
@@ -77,18 +78,30 @@ function describeSearchForLeader() {
   if (starting !== undefined) {
     return `${starting.port} is still starting.`;
   }
-  const candidate = connected.find(isCampaigning);
-  if (candidate !== undefined) {
-    return `${candidate.port} asks for votes.`;
+
+  // Nothing tells which of two nodes will win, so a sentence about only one of them would mislead.
+  const candidates = connected.filter(isCampaigning);
+  if (candidates.length > 0) {
+    return `${formatPorts(candidates)} ${candidates.length === 1 ? "asks" : "ask"} for votes.`;
   }
 
   const followers = connected.filter(node => isResponding(node) && node.raft?.role === "follower");
-  const disconnected = followers.find(hasSeenLeaderDisconnect);
-  if (disconnected !== undefined) {
-    return `${disconnected.port} has seen its leader's connection close.`;
+  if (followers.some(hasSeenLeaderDisconnect)) {
+    return "The leader's connection has closed, so an election starts early. That shortcut is an addition to "
+      + "the Raft paper.";
   }
-  const waiting = followers.find(hearsNoHeartbeats);
-  return waiting === undefined ? "" : describeRunningTimer(waiting);
+  if (followers.length === 0 || !followers.every(hearsNoHeartbeats)) {
+    return "";
+  }
+  if (followers.length === 1) {
+    return describeRunningTimer(followers[0]);
+  }
+  return `${formatPorts(followers)} hear no heartbeats, so their election timers are running out. Each has a `
+    + "random length, and the first to run out starts an election.";
+}
+
+function formatPorts(nodes) {
+  return formatList(nodes.map(node => node.port));
 }
 
 /** Whether a node's leader has disconnected, and the node has had no message or new role since. */
@@ -148,17 +161,21 @@ function describeOutsider(node, partner) {
     return describeRunningTimer(node);
   }
 
-  const request = raft.role === "pre-candidate" ? "asks whether it could win an election" : "asks for votes";
+  if (raft.role === "candidate") {
+    return `${port} asks for votes${isCut(port, partner.port) ? ", but reaches nobody" : ""}.`;
+  }
+
+  const request = `${port} asks whether it could win an election`;
+  const effect = `This pre-vote, an addition to the Raft paper, keeps ${port} in term ${raft.term}.`;
   if (isCut(port, partner.port)) {
-    return `${port} ${request}, but reaches nobody. So ${port} stays in term ${raft.term}.`;
+    return `${request}, but reaches nobody. ${effect}`;
   }
 
   // If the two are in different terms, the request or its reply is about to change that.
-  if (raft.role === "pre-candidate" && raft.term === partner.raft.term) {
-    return `${port} ${request}, but ${partner.port} still hears the leader. So ${port} stays in term `
-      + `${raft.term}.`;
+  if (raft.term === partner.raft.term) {
+    return `${request}, but ${partner.port} still hears the leader. ${effect}`;
   }
-  return `${port} ${request}.`;
+  return `${request}.`;
 }
 
 /** A leader that is deposed by a newer term steps down too. But it has never led the term that it is in. */

@@ -9,6 +9,8 @@
 
 const STEPS_MAX = 80;
 
+const PRE_VOTE_REMARK = "This pre-vote is an addition to the Raft paper.";
+
 /** Returns the steps of an election from election.js. */
 function electionSteps({ start, victory }) {
   const relevant = events.filter(event => !event.is_routine && !CLIENT_KINDS.includes(event.kind));
@@ -129,8 +131,8 @@ function describeMessage(message, port, toPort) {
 
 function describeRequest({ rpc, term, index, entries, is_routine: isRoutine }, from, to) {
   if (rpc === "pre-vote") {
-    const sentence = `${from} asks whether ${to} would vote for it in term ${term}. This pre-vote changes `
-      + "no term, so a node that cannot win disturbs nobody.";
+    const sentence = `${from} asks whether ${to} would vote for it in term ${term}. ${PRE_VOTE_REMARK} It `
+      + "changes no term, so a node that cannot win disturbs nobody.";
     return { label: "pre-vote?", sentence };
   }
   if (rpc === "vote") {
@@ -149,7 +151,7 @@ function describeRequest({ rpc, term, index, entries, is_routine: isRoutine }, f
 
   // The introduction replays routine messages before it has explained terms.
   const sentence = isRoutine
-    ? `${from} sends ${noun} ${range} to ${to}.`
+    ? `${from} sends ${noun} ${range} to ${to}. It serves each follower independently.`
     : `${from}, as the leader of term ${term}, sends ${to} ${noun} ${range}, to be appended only if their `
       + `logs match at entry ${formatIndex(index)}.`;
   return { label: `append ${range}`, sentence };
@@ -196,7 +198,8 @@ function describeEvent(event) {
   }
   if (kind === "leader_disconnected") {
     const sentence = `${port} sees the connection from its leader, ${portOfId(event.peer)}, close. It will `
-      + "campaign after a short random delay, instead of a full election timeout.";
+      + "campaign after a short random delay, instead of a full election timeout. That shortcut is an "
+      + "addition to the Raft paper.";
     return { label: "leader gone", style: "plain", sentence };
   }
   if (kind === "committed") {
@@ -219,7 +222,8 @@ function describeRoleChange(event) {
 
   if (role === "pre-candidate") {
     const hasTimedOut = !event.is_early && event.silence_us !== null;
-    return { label: hasTimedOut ? "times out" : "pre-candidate", sentence: describeCampaignStart(event) };
+    const sentence = `${describeCampaignStart(event)} ${PRE_VOTE_REMARK}`;
+    return { label: hasTimedOut ? "times out" : "pre-candidate", sentence };
   }
   if (role === "candidate") {
     const sentence = `A majority would vote for ${port}, counting itself. It enters term ${term} as a `
@@ -245,7 +249,7 @@ function describeRoleChange(event) {
     return { label: "follower", sentence: `${port} gives up its campaign, and waits for a leader.` };
   }
   const sentence = `${port} steps down within term ${term}. A leader does this when no majority has answered `
-    + "it for too long (check-quorum).";
+    + "it for too long (check-quorum, an addition to the Raft paper).";
   return { label: "steps down", sentence };
 }
 
@@ -253,17 +257,16 @@ function describeCampaignStart(event) {
   const { port, is_early: isEarly, silence_us: silenceUs, previous_role: previousRole } = event;
 
   if (isEarly) {
-    return `The random delay of ${port} is over, so it asks whether it could win an election. That is called `
-      + "a pre-vote.";
+    return `The random delay of ${port} is over, so it asks whether it could win an election.`;
   }
   if (previousRole !== "follower") {
-    return `The campaign of ${port} has not found a majority in time, so it begins another pre-vote.`;
+    return `The campaign of ${port} has not found a majority in time, so it asks again whether it could win.`;
   }
   if (silenceUs === null) {
-    return `${port} knows of no leader, so it begins a pre-vote. Its term changes only if it wins that.`;
+    return `${port} knows of no leader, so it asks whether it could win an election.`;
   }
-  return `${port} got its leader's last message ${formatDuration(silenceUs)} ago. Its election timer has run `
-    + "out, so it asks whether it could win an election. That is called a pre-vote.";
+  return `${port} got its leader's last message ${formatDuration(silenceUs)} ago. Its random election timer `
+    + "has run out, so it asks whether it could win an election.";
 }
 
 function describeAction(event) {

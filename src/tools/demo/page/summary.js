@@ -1,9 +1,7 @@
 // The end of the labs: what they have shown, something to try, and the next lesson.
 //
 // It lists only the labs that have given their answer. The viewer may have skipped the others, and can
-// still go back to them.
-
-const NEXT_LESSON = "Next lesson: src/book/first.md, the first of the small stores that lead up to Raft.";
+// still go back to them. The link to the next lesson is in page.html.
 
 const RAFT_ENDING = {
   suggestion: "Try this: cut one of the leader's links. Will the follower at its other end take over?",
@@ -25,7 +23,7 @@ function summaryView(answeredLabs) {
     label: "Summary",
     title: "What you have seen",
     points: labs.map(lab => lab.lesson()),
-    text: NEXT_LESSON,
+    text: "",
     question: suggestion,
     button,
     action: findAction(findWorkingLeader()) ?? null,

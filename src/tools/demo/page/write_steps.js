@@ -12,7 +12,7 @@ const CLIENT = "client";
 const WRITE_STORY_US = 5_000_000;
 
 /** How far an entry has got on a node, in order. A step that advances it has `effect: { port, progress }`. */
-const PROGRESS = { appended: "in memory", saved: "on disk", committed: "committed" };
+const PROGRESS = { appended: "in memory", saved: "on disk", committed: "committed", applied: "applied" };
 
 /** Returns the last single write, or null if there has been none. */
 function findLastWrite() {
@@ -31,7 +31,7 @@ function findWrite(request) {
  * if a leader has appended one.
  */
 function followWrite({ request, response }) {
-  const sentence = `A client asks ${request.port} to add 1 to the counter, and waits for the answer.`;
+  const sentence = `A client asks ${request.port} to add 1 to the counter.`;
   const steps = [
     { at_us: request.at_us, port: CLIENT, toPort: request.port, label: "write", style: "plain", sentence },
   ];
@@ -57,7 +57,7 @@ function followWrite({ request, response }) {
 
 function hasReachedEveryNode(steps) {
   const count = progress => steps.filter(step => step.effect?.progress === progress).length;
-  return count(PROGRESS.saved) === cluster.nodes.length && count(PROGRESS.committed) === cluster.nodes.length;
+  return count(PROGRESS.saved) === cluster.nodes.length && count(PROGRESS.applied) === cluster.nodes.length;
 }
 
 /** Returns the steps that concern the entry which the leader created at the event `appended`. */
@@ -81,7 +81,7 @@ function entrySteps(later, appended) {
   }
 
   const sentence = `The leader adds the write to its log, as entry ${formatIndex(index)}. It could `
-    + "still be lost, so the client must wait until it is committed.";
+    + "still be lost, so no counter changes yet.";
   steps.push(progressStep(appended, appended, PROGRESS.appended, `adds ${formatIndex(index)}`, sentence));
 
   for (const port of holders) {
@@ -91,20 +91,26 @@ function entrySteps(later, appended) {
   return steps;
 }
 
-/** Returns the steps at which one node, whose events are `own`, has saved and committed the entry. */
+/** Returns the steps at which the node whose events are `own` saved, committed and applied the entry. */
 function storageSteps(own, appended) {
   const entry = `entry ${formatIndex(appended.index)}`;
   const steps = [];
 
   const saved = own.find(event => event.kind === "saved");
   if (saved !== undefined) {
-    const sentence = `${saved.port} has ${entry} on its disk. It would still be there after a crash.`;
+    const sentence = `${saved.port} has ${entry} on its disk, safe from a crash.`;
     steps.push(progressStep(saved, appended, PROGRESS.saved, "on disk", sentence));
   }
 
   const committed = own.find(event => event.kind === "commit_index");
   if (committed !== undefined) {
     steps.push(commitStep(committed, appended));
+  }
+
+  const applied = own.find(event => event.kind === "applied");
+  if (applied !== undefined) {
+    const sentence = `${applied.port} applies ${entry}. Only now does its counter change.`;
+    steps.push(progressStep(applied, appended, PROGRESS.applied, "applies", sentence));
   }
   return steps;
 }
@@ -115,8 +121,8 @@ function commitStep(committed, appended) {
   const entry = `entry ${formatIndex(appended.index)}`;
 
   if (roleAt(port, atUs).role === "leader") {
-    const sentence = `${port} knows that a majority has ${entry} on disk, so it commits it. Two nodes are `
-      + "enough: it need not wait for the third.";
+    const sentence = `${port} knows that a majority has ${entry} on disk, so it commits it. Any two of the `
+      + "three nodes are enough.";
     return progressStep(committed, appended, PROGRESS.committed, "commits", sentence);
   }
 

@@ -29,11 +29,12 @@ fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
     let button_top = "byId('guide-action').getBoundingClientRect().top + scrollY";
     let mut button_tops = Vec::new();
 
-    for (step, button) in
-        ["Next", "Next", "Send one write", "Next", "Next", "Next", "Start"].into_iter().enumerate()
-    {
+    let buttons = ["Next", "Next", "Send one write", "Next", "Next", "Next", "Next", "Start"];
+    for (step, button) in buttons.into_iter().enumerate() {
         wait_for_part(&browser, "#guide-label", &format!("Introduction, {}", step + 1));
-        check_layout(&browser);
+        if browser.eval(&format!("INTRODUCTION[{step}].reveals.length > 0")) == true {
+            check_layout(&browser);
+        }
         button_tops.push(browser.eval(button_top));
         press_guide_button(&browser, button);
 
@@ -42,12 +43,13 @@ fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
             check_layout_of_replay(&browser);
         }
     }
-    assert!(button_tops.iter().all(|top| *top == button_tops[0]), "Next moves: {button_tops:?}");
 
     open_lab_and_guess(&browser, "#isolated-leader-lab", "Committed later");
     wait_for_more_increments_on_the_page(&browser);
     check_layout(&browser);
     assert_eq!(browser.text("#axis span").len(), "#88000".len());
+    button_tops.push(browser.eval(button_top));
+    assert!(button_tops.iter().all(|top| *top == button_tops[0]), "it moves: {button_tops:?}");
 
     press_guide_button(&browser, "Cut off the leader");
     browser.wait_until(

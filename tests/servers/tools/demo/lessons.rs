@@ -6,6 +6,7 @@ use super::page::{
     assert_fits_without_scrolling, load_page, open_demo_page, press_guide_button,
     wait_for_more_increments_on_the_page, wait_for_part,
 };
+use super::random_actions::NodeTrace;
 use super::running_demo::RunningDemo;
 use crate::common::browser::Browser;
 use crate::common::{assert_has, run_client, wait_until};
@@ -13,6 +14,9 @@ use crate::common::{assert_has, run_client, wait_until};
 /// The parts of the page, in the order in which they appear.
 const PARTS: [&str; 8] =
     [".card", ".role", ".log", "#counter", ".timer", ".term", "#losses", ".buttons"];
+
+/// How many of those parts each step of the introduction shows.
+const PART_COUNTS: [usize; 8] = [1, 2, 3, 4, 5, 6, 6, 7];
 
 const LEGEND: &str =
     "[...byId('legend').children].filter(item => !item.hidden).map(item => item.innerText.trim())";
@@ -40,11 +44,11 @@ fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
     browser.wait_until(&format!("{LEGEND}.length === 2"));
     assert_eq!(browser.eval(LEGEND), json!(["=N\nthe counter's new value", "committed"]));
 
-    for step in 4..7 {
+    for step in 4..8 {
         expect_step(&browser, step);
         press_guide_button(&browser, "Next");
     }
-    expect_step(&browser, 7);
+    expect_step(&browser, 8);
     assert_eq!(demo.state()["counter"]["recent"].as_array().unwrap().len(), 1);
 
     press_guide_button(&browser, "Start the clients");
@@ -121,21 +125,115 @@ fn the_page_accounts_for_a_counter_that_exceeds_the_acknowledged_writes() {
 
 #[test]
 #[ignore = "drives a browser"]
-fn a_verdict_repeats_the_question_and_the_guess_and_ends_with_the_repair() {
+fn the_hang_lab_names_the_timer_that_ran_out_first_and_its_verdict_ends_with_the_repair() {
     let Some((browser, demo)) = open_demo_page("") else { return };
-    let question = open_lab_and_guess(&browser, "#hang-lab", "Under half a second");
+    let question = open_lab_and_guess(&browser, "#hang-lab", "Yes");
+    browser.run(
+        "window.texts = [];
+         new MutationObserver(() => texts.push(byId('guide-text').textContent))
+             .observe(byId('guide-text'), { childList: true });",
+    );
 
     press_guide_button(&browser, "Pause the leader");
 
-    let verdict = "You guessed “Under half a second”, but the answer is “Longer”";
-    browser.wait_for_text("#guide-title", verdict);
+    let title = wait_for_part(&browser, "#guide-title", "You guessed “Yes”");
+    let verdict = browser.text("#guide-text");
     assert_eq!(browser.text("#guide-label"), question);
-    assert_has(browser.text("#guide-text"), "election timer ran out");
+    assert_has(&verdict, &format!("{} won term", demo.leader()));
+    assert_has(browser.text("#guide-detail"), "votes only once per term");
+    assert_fits_without_scrolling(&browser);
+
+    // The timers are random, so a split vote is possible.
+    if title.ends_with("that is right") {
+        assert_has(&verdict, "each voted for itself");
+    } else {
+        let first = find_first_to_time_out(&browser, &demo);
+        assert_has(&verdict, &format!("The timer of {first} ran out after"));
+    }
+
+    // Before a timer has run out, nothing tells which follower will win.
+    let picks_one = "texts.filter(text => text.includes('hears no heartbeats'))";
+    assert_eq!(browser.eval(picks_one), json!([]));
 
     press_guide_button(&browser, "Resume");
     wait_for_part(&browser, "#guide-title", "All nodes follow");
     assert!(!browser.text("#guide").contains("guessed"));
     assert_eq!(demo.audit(), 0);
+}
+
+/// Asks the two running nodes which of them began a campaign first, after the lab's fault.
+fn find_first_to_time_out(browser: &Browser, demo: &RunningDemo) -> u16 {
+    let pause = browser.eval("labRun.trial.injections[0]");
+    let paused_at_us = pause["at_us"].as_u64().unwrap();
+
+    let mut timeouts = Vec::new();
+    for port in demo.ports.into_iter().filter(|port| pause["port"] != *port) {
+        for campaign in NodeTrace::fetch(port).campaigns_after(paused_at_us) {
+            timeouts.push((campaign["at_us"].as_u64(), port));
+        }
+    }
+    let (_, port) = timeouts.into_iter().min().expect("a follower has timed out");
+    port
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn in_the_crash_lab_the_node_that_has_missed_writes_loses() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    open_lab_and_guess(&browser, "#crash-lab", "No");
+
+    press_guide_button(&browser, "Cut off");
+    press_guide_button(&browser, "Kill the leader");
+    browser.wait_for_text("#guide-title", "The leader is dead");
+    let laggard = browser.eval("labRun.port").as_u64().unwrap() as u16;
+    let first_missed = NodeTrace::fetch(laggard).raft["last_index"].as_u64().unwrap() + 1;
+    press_guide_button(&browser, "Heal the links");
+
+    browser.wait_for_text("#guide-title", "You guessed “No”, and that is right");
+    let verdict = browser.text("#guide-text");
+    let winner = demo.leader();
+    assert_ne!(winner, laggard);
+    assert_has(&verdict, &format!("{laggard} lacked the committed #{first_missed} to"));
+    if verdict.contains(&format!("{winner} refused")) {
+        assert!(demo.has_event(winner, &json!({ "kind": "sent", "reply": "denied" })));
+    } else {
+        assert_has(&verdict, &format!("{winner} asked first"));
+    }
+    assert_has(browser.text("#guide-detail"), "a new leader has every acknowledged write");
+    assert_fits_without_scrolling(&browser);
+
+    assert_eq!(demo.audit(), 0);
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// This test asks only the page. A request of its own for the state would wake the clients.
+#[test]
+#[ignore = "drives a browser"]
+fn the_clients_rest_during_a_replay_and_the_next_lab_counts_from_zero() {
+    /// Five writes would begin in this time.
+    const REST_US: u64 = 1_000_000;
+
+    let Some((browser, _demo)) = open_demo_page("") else { return };
+    open_lab_and_guess(&browser, "#hang-lab", "No");
+    press_guide_button(&browser, "Pause the leader");
+    wait_for_part(&browser, "#guide-title", "You guessed");
+    browser.wait_until("Number(byId('unknown').textContent) > 0");
+
+    // While the clients run, one of them always waits for the paused node.
+    browser.click("#open-replay");
+    browser.wait_until("cluster.counter.waiting === 0");
+    let next_attempt = browser.eval("nextAttemptId()");
+    let now_us = browser.eval("cluster.now_us");
+    browser.wait_until(&format!("cluster.now_us > {now_us} + {REST_US}"));
+    assert_eq!(browser.eval("nextAttemptId()"), next_attempt);
+
+    browser.click("#close-replay");
+    wait_for_more_increments_on_the_page(&browser);
+    press_guide_button(&browser, "Resume");
+    press_guide_button(&browser, "Next: crash lab");
+
+    browser.wait_until("Number(byId('unknown').textContent) < cluster.counter.unknown");
+    browser.wait_until("Number(byId('acknowledged').textContent) < cluster.counter.acknowledged");
 }
 
 #[test]
@@ -229,7 +327,7 @@ fn check_verdict_for_a_surviving_entry(browser: &Browser) {
 
 fn check_end_of_labs(browser: &Browser) {
     press_guide_button(browser, "See the summary");
-    wait_for_part(browser, "#guide-text", "src/book/first.md");
+    browser.wait_until("document.querySelector('#next-lesson a').checkVisibility()");
     assert_eq!(browser.eval("byId('guide-points').children.length"), 1, "one lab was done");
 
     // The lab's election has nothing to do with this fault.
@@ -256,12 +354,13 @@ pub fn open_lab_and_guess(browser: &Browser, lab: &str, guess: &str) -> String {
     browser.text("#question")
 }
 
-/// Waits for a step of the introduction, and checks that it shows as many parts as its number says.
+/// Waits for a step of the introduction, and checks which parts of the page it shows.
 #[track_caller]
 fn expect_step(browser: &Browser, number: usize) {
-    browser.wait_for_text("#guide-label", &format!("Introduction, {number} of 7"));
+    browser
+        .wait_for_text("#guide-label", &format!("Introduction, {number} of {}", PART_COUNTS.len()));
     assert_eq!(browser.eval("location.hash"), format!("#introduction-{number}"));
-    assert_eq!(visible_parts(browser), PARTS[..number]);
+    assert_eq!(visible_parts(browser), PARTS[..PART_COUNTS[number - 1]]);
     assert_fits_without_scrolling(browser);
 }
 

@@ -24,7 +24,7 @@ mod sentences;
 use std::fs;
 use std::net::TcpStream;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::{
@@ -53,6 +53,8 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
     assert!(demo.has_event(new_leader, &vote));
     assert!(demo.has_event(old_leader, &json!({ "role": "leader" })), "its events survive it");
     assert_eq!(demo.audit(), 0);
+    assert_a_lab_counts_only_its_own_writes(&demo);
+    http::check(demo.page_port, "GET /first.md -> 200 # …");
 
     // The counter is higher than ever, but the increments are gone.
     let plant = "MSET counter 1000000 counter:receipts:0 none";
@@ -250,6 +252,20 @@ fn the_demo_stops_even_a_paused_node_before_it_deletes_the_data_in_ci() {
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "{port} is still open");
     }
     assert_eq!(fs::read_dir(&demo.temp_dir).unwrap().count(), 0);
+}
+
+fn assert_a_lab_counts_only_its_own_writes(demo: &RunningDemo) {
+    let counter = demo.state()["counter"].take();
+    let lab_start = counter["recent"].as_array().unwrap().last().unwrap()["id"].as_u64().unwrap();
+
+    let request = format!("GET /state.json?lab_start={lab_start}");
+    let state = http::request(&mut RawConnection::connect(demo.page_port), &request).json();
+
+    let count_writes = |outcomes: &Value| -> u64 {
+        let names = ["acknowledged", "unknown", "refused", "waiting"];
+        names.iter().map(|name| outcomes[name].as_u64().unwrap()).sum()
+    };
+    assert_eq!(count_writes(&state["counter"]["lab"]), count_writes(&state["counter"]) - lab_start);
 }
 
 /// Any web site that the user visits can send requests to the demo's port.

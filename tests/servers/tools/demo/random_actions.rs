@@ -273,7 +273,7 @@ impl NodeTrace {
     }
 
     /// Returns the events at which the node began a pre-vote, later than `after_us`.
-    fn campaigns_after(&self, after_us: u64) -> impl Iterator<Item = &Value> {
+    pub fn campaigns_after(&self, after_us: u64) -> impl Iterator<Item = &Value> {
         self.events.iter().filter(move |event| {
             event["role"] == "pre-candidate" && event["at_us"].as_u64() > Some(after_us)
         })

@@ -34,6 +34,8 @@ const WATCH_REPLAY: &str = "
             const parts = ['.role', '.term', '.caption'].map(part => node.querySelector(part));
             picture[node.dataset.key] = parts.map(part => part.textContent).join(', ');
         }
+        picture.counts = [...document.querySelectorAll('.count b')]
+            .filter(count => count.checkVisibility()).map(count => Number(count.textContent));
         if (!byId('message').hidden) {
             picture.from = nearestCardAt(0);
             picture.to = nearestCardAt(0.99);
@@ -85,15 +87,15 @@ fn the_cards_show_each_moment_of_an_election_until_a_fault_brings_the_present_ba
 
 #[test]
 #[ignore = "drives a browser"]
-fn a_write_is_committed_on_two_disks_before_it_is_acknowledged() {
+fn a_write_is_committed_on_two_disks_before_it_is_acknowledged_or_applied() {
     let Some((browser, demo)) = open_demo_page("") else { return };
     let leader = demo.leader();
 
     browser.click("#send-write");
     wait_for_part(&browser, "#replay-title", "acknowledged");
-    wait_until("all nodes have saved and committed it", || {
+    wait_until("all nodes have saved and applied it", || {
         let diagram = browser.text("#steps");
-        diagram.matches("on disk").count() == 3 && diagram.matches("commit").count() == 3
+        diagram.matches("on disk").count() == 3 && diagram.matches("applies").count() == 3
     });
     let pictures = watch_replay(&browser);
 
@@ -109,6 +111,11 @@ fn a_write_is_committed_on_two_disks_before_it_is_acknowledged() {
     let before_commit = &pictures[position_of(&pictures, "commits") - 1];
     assert!(count(before_commit, ", on disk") >= 2, "{before_commit}");
     assert_eq!(count(before_commit, ", committed"), 0);
+
+    // The clients are paused, so the write is the last one.
+    let value = demo.counter("value");
+    assert_eq!(find_picture(&pictures, "commits")["counts"], json!(vec![value - 1; 3]));
+    assert_eq!(pictures.last().unwrap()["counts"], json!(vec![value; 3]));
 }
 
 #[test]

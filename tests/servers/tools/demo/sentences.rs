@@ -24,17 +24,20 @@ use crate::common::{seed_or, wait_until};
 const TIME_BUDGET: Duration = Duration::from_secs(15);
 
 /// How the sentences begin that state a rule of Raft, which holds in every state.
-const RULES: [&str; 6] = [
+const RULES: [&str; 8] = [
     "A node that has fallen behind learns the current term",
+    "Each has a random length, and the first to run out",
     "Kill, pause or cut off any node",
     "N will get what it has missed once",
     "No write can be committed until a majority follows",
     "Once N has reached N, it finds the last entry",
+    "That shortcut is an addition to the Raft paper",
     "This link matters only in an election",
 ];
 
 /// The same for the sentences about a past election, which `random_actions.rs` checks.
-const ELECTION_SENTENCES: [&str; 7] = [
+const ELECTION_SENTENCES: [&str; 8] = [
+    "A leader that is elected again keeps its uncommitted entries",
     "A majority elected it",
     "N had been asking for votes already",
     "N heard no more heartbeats",
@@ -200,6 +203,20 @@ impl<'a> Facts<'a> {
             return Some(are_faults_stated_truly(sentence, self.model));
         }
 
+        // A sentence about two nodes must be true of each.
+        let about_one = match pattern.as_str() {
+            "N and N ask for votes" => Some("N asks for votes"),
+            "N and N hear no heartbeats, so their election timers are running out" => {
+                Some("N hears no heartbeats, so its election timer is running out")
+            }
+            _ => None,
+        };
+        if let Some(pattern) = about_one {
+            return Some(
+                numbers.iter().all(|port| self.judge_node(pattern, &[*port]) == Some(true)),
+            );
+        }
+
         if numbers.is_empty() {
             self.judge_cluster(&pattern)
         } else {
@@ -216,7 +233,13 @@ impl<'a> Facts<'a> {
             }
             "No two nodes can reach each other, so no write can be committed, and no election can \
              be won"
-            | "So the term does not rise" => !self.model.has_majority(),
+            | "This pre-vote, an addition to the Raft paper, keeps the term from rising" => {
+                !self.model.has_majority()
+            }
+            "The leader's connection has closed, so an election starts early" => {
+                let mut events = self.nodes.values().flat_map(|node| &node.events);
+                events.any(|event| event["kind"] == "leader_disconnected")
+            }
             "A node first asks whether it could win, and gets no answer" => {
                 self.nodes.values().any(|node| node.role() == "pre-candidate")
             }
@@ -275,7 +298,9 @@ impl<'a> Facts<'a> {
             "N asks whether it could win an election, but N still hears the leader" => {
                 is_pre_candidate && self.hears_leader(second as u16)
             }
-            "So N stays in term N" => node.term() == second,
+            "This pre-vote, an addition to the Raft paper, keeps N in term N" => {
+                node.term() == second
+            }
             "N has not heard that #N is committed" => {
                 indexes.all(|index| index > node.commit_index() && self.is_committed(node, index))
             }

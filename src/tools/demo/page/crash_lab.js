@@ -1,0 +1,125 @@
+// The stages and the verdict of the crash lab: a node that has missed a committed write cannot win.
+//
+// Follower C is cut off, while leader A and follower B commit more writes. Then A is killed, and C's links
+// are healed. B and C each need the other's vote. B refuses C, whose log is behind, so only B can win.
+
+const FIRST_TO_ASK_WINS = "Yes, if it asks first";
+
+/** Notes the crash, and the committed entries that the node which is cut off had missed by then. */
+function observeMissedEntries(trial) {
+  const crash = trial.injections.find(event => event.kind === "kill");
+  if (crash === undefined || trial.crash !== undefined) {
+    return;
+  }
+
+  // The viewer may have used a node's own button, too early or on another node.
+  const victim = nodeAt(crash.port);
+  const missed = findMissedEntries(trial.port, victim);
+  trial.crash = crash;
+  if (victim.raft.role === "leader" && isCutOff(trial.port, crash) && missed.first <= missed.last) {
+    trial.missed = missed;
+  }
+}
+
+/** Returns the indexes `{ first, last }` of the entries that `leader` has committed without a node. */
+function findMissedEntries(port, leader) {
+  return { first: nodeAt(port).raft.last_index + 1, last: leader.raft.commit_index };
+}
+
+/** Returns the view that leads to the lab's next action, or `undefined` if the viewer has left its plan. */
+function findCrashLabStage({ port, crash, missed }) {
+  if (crash === undefined) {
+    return isCutOff(port) ? fallingBehindView(port) : undefined;
+  }
+  if (missed === undefined || !isDown(nodeAt(crash.port)) || findVoteAfter(crash) !== undefined) {
+    return undefined;
+  }
+
+  const partner = otherNodes(port).find(node => node.port !== crash.port);
+  const difference = `${partner.port} has ${formatIndexes(missed.first, missed.last)}, and ${port} does not.`;
+  if (isCut(port, partner.port)) {
+    return {
+      title: "The leader is dead",
+      text: `${partner.port} and ${port} cannot reach each other, so neither can get a majority. `
+        + difference,
+      detail: "Heal the links, and each can ask for the other's vote.",
+      button: "Heal the links",
+      action: () => actOnAllLinks(port, "heal"),
+    };
+  }
+  return {
+    title: "Who will win?",
+    text: `The link between ${partner.port} and ${port} works again, and each needs the other's vote.`,
+    button: "Waiting for the answer",
+    action: null,
+  };
+}
+
+function fallingBehindView(port) {
+  const leader = findWorkingLeader();
+  if (leader === undefined || leader.port === port) {
+    return undefined;
+  }
+
+  // A write that was on its way during the cut may still arrive, so one missed entry is not enough.
+  const { first, last } = findMissedEntries(port, leader);
+  const isFarBehind = last - first + 1 >= LAG_MIN;
+
+  const partner = otherNodes(port).find(node => node !== leader);
+  const view = {
+    title: `${port} is cut off`,
+    text: `${leader.port} and ${partner.port} are a majority, so they can commit writes without ${port}.`,
+    button: "Kill the leader",
+  };
+  if (!isFarBehind) {
+    return { ...view, detail: "Wait until the clients have written a few times.", action: null };
+  }
+  return {
+    ...view,
+    detail: `${port} has missed ${formatIndexes(first, last)}. Now send the leader a real kill -9.`,
+    action: () => actOnNode(leader.port, "kill"),
+  };
+}
+
+/** Returns the vote that has decided an election since the event `crash`, or `undefined`. */
+function findVoteAfter(crash) {
+  return lastElection?.victory.at_us > crash.at_us ? findDecidingVote(lastElection) : undefined;
+}
+
+function findWhetherLaggardWon({ port, crash, missed }) {
+  const vote = missed === undefined ? undefined : findVoteAfter(crash);
+  if (vote === undefined) {
+    return undefined;
+  }
+
+  // Both the request for a vote and the voter's event say where their node's log ended.
+  const { victory } = lastElection;
+  const hasWon = victory.port === port;
+  const lastIndex = hasWon ? vote.index : vote.log.last_index;
+
+  // The election proves nothing if the node took no part in it, or had caught up before it.
+  if ((!hasWon && vote.port !== port) || lastIndex >= missed.last) {
+    return undefined;
+  }
+
+  const gap = `${port} lacked the committed ${formatIndexes(lastIndex + 1, missed.last)}.`;
+  if (hasWon) {
+    const reason = `${gap} It won term ${victory.term} anyway, which Raft must not allow.`;
+    return { answer: FIRST_TO_ASK_WINS, reason };
+  }
+
+  const wasRefused = events.some(event => {
+    const isRefusal = event.kind === "sent" && event.reply === "denied" && portOfId(event.peer) === port;
+    return isRefusal && event.port === victory.port && event.at_us > crash.at_us && event.at_us < vote.at_us;
+  });
+  const contest = wasRefused
+    ? `It tried to get elected, but ${victory.port} refused, and won term ${victory.term} itself.`
+    : `${victory.port} asked first, and won term ${victory.term}. It would have refused ${port} its vote.`;
+  return {
+    answer: "No",
+    reason: `${gap} ${contest}`,
+    rule: "At least two nodes have each committed write, and a winner needs two votes. So one of its voters "
+      + "has the write, and would refuse a log without it. That is why a new leader has every acknowledged "
+      + "write.",
+  };
+}
