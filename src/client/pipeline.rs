@@ -9,12 +9,14 @@
 //!
 //! ## What is left out
 //!
-//! An error that reports an unknown outcome is no refusal, and starts no failover. Neither does a
-//! refusal in a pipeline that has transactions, because the rest could begin in the middle of one.
+//! An error that reports an unknown outcome is no refusal, and starts no failover. Nor does a
+//! refusal that comes before such an error: the write in doubt would be sent again, and its first
+//! copy could still overwrite a later write. A pipeline that has transactions does not move either,
+//! because the rest could begin in the middle of one.
 
 use std::time::Instant;
 
-use super::session::is_write;
+use super::session::{is_outcome_unknown, is_write};
 use super::{Client, Response, SetupTime, should_try_next_server};
 use crate::base::error::Result;
 
@@ -71,12 +73,24 @@ impl Client {
     }
 }
 
-/// Returns the index from which the `requests` should go to another server, if any was refused.
+/// Returns the index from which the `requests` should go to another server, if that is safe.
 fn find_first_to_resend(requests: &[Vec<&[u8]>], replies: &[Response]) -> Option<usize> {
     if requests.iter().any(|args| args[0].eq_ignore_ascii_case(b"MULTI")) {
         return None;
     }
 
+    let first = find_first_refused(requests, replies)?;
+    let would_repeat_write_in_doubt = replies[first..]
+        .iter()
+        .any(|reply| matches!(reply, Response::Error(_, message) if is_outcome_unknown(message)));
+    if would_repeat_write_in_doubt {
+        return None;
+    }
+    Some(first)
+}
+
+/// Returns the index of the first refused request that can be repeated without changing the order.
+fn find_first_refused(requests: &[Vec<&[u8]>], replies: &[Response]) -> Option<usize> {
     let mut first_refused_read = None;
     for (index, (args, reply)) in requests.iter().zip(replies).enumerate() {
         let is_refused = should_try_next_server(reply);

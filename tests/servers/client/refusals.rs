@@ -17,6 +17,7 @@ use super::mocks::start_mock;
 use crate::common::{Output, Server, encode_pipeline, kvstore, listen, run, start_and_connect};
 
 const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
+const OUTCOME_UNKNOWN: &str = "-ERR outcome unknown: no majority confirmed the request";
 
 /// How long a Raft node holds a request before it refuses it. This uses up the time limit of the
 /// client's failover.
@@ -75,10 +76,7 @@ fn a_batch_is_sent_again_in_order_from_its_first_refused_write() {
 fn a_batch_does_not_move_for_an_unknown_outcome_or_in_a_transaction() {
     let (server, mut connection) = start_and_connect(&[]);
 
-    for (error, requests) in [
-        ("-ERR outcome unknown: no majority confirmed the request", "SET a 1"),
-        (NO_LEADER, "WATCH a; SET a 1"),
-    ] {
+    for (error, requests) in [(OUTCOME_UNKNOWN, "SET a 1"), (NO_LEADER, "WATCH a; SET a 1")] {
         let first = RefusingProxy::start(&server, "SET", error);
 
         let output = restore(&[&first.address, &server.address()], requests);
@@ -86,6 +84,19 @@ fn a_batch_does_not_move_for_an_unknown_outcome_or_in_a_transaction() {
         output.expect(1, "…", "keys written: 0 …not written: 1 key, 'a'…");
         connection.check("DBSIZE -> :0");
     }
+}
+
+/// The first `SET b` may still take effect, even after a second one and after later writes to `b`.
+#[test]
+fn a_refused_write_takes_no_write_with_an_unknown_outcome_to_the_next_server() {
+    let (server, mut connection) = start_and_connect(&[]);
+    let in_doubt = RefusingProxy::start(&server, "SET b", OUTCOME_UNKNOWN);
+    let first = RefusingProxy::start_in_front_of(&in_doubt.address, "SET a", NO_LEADER);
+
+    let output = restore(&[&first.address, &server.address()], "SET a 1; SET b 1");
+
+    output.expect(1, "…", "keys written: 0 …'b': outcome unknown…");
+    connection.check("DBSIZE -> :0");
 }
 
 /// If each batch waited for an election, a large restore would take hours to fail.
