@@ -14,6 +14,7 @@
 //! - The demo causes the faults that it is asked for, and reports their effects truly: `demo/`.
 //!
 //! `datasets.rs` fills a server with data, restores a backup, and reads all data back.
+//! `redis_cluster.rs` starts a real Redis Cluster.
 
 mod benchmark;
 mod damaged_backups;
@@ -22,6 +23,7 @@ mod demo;
 mod exports;
 mod failovers;
 mod monitoring;
+mod redis_cluster;
 mod redis_migration;
 mod restores;
 mod unexpected_replies;

@@ -5,20 +5,18 @@
 
 use std::io::Read;
 
-use kvstore::client::{Client, Response};
+use kvstore::client::Response;
 
 use super::datasets::{Dataset, fill, read_dataset, restore};
+use super::redis_cluster::{RedisMaster, start_redis_cluster};
 use crate::common::{
     LoadBalancer, Output, RawConnection, Redis, Server, encode_pipeline, export, free_port,
-    have_redis, kvstore, redis_cli, require, run_client, run_kvstore, spawn, split_byte_args,
-    start_and_connect, wait_for_text, wait_until,
+    have_redis, kvstore, redis_cli, require, run_client, run_kvstore, spawn,
+    start_and_connect, wait_until,
 };
 
 /// The number of keys in [`make_numbered_backup`].
 const KEY_COUNT: usize = 300;
-
-/// The first and the last slot of each master of a Redis Cluster.
-const SLOT_RANGES: [&str; 3] = ["0 5000", "5001 11000", "11001 16383"];
 
 #[test]
 fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
@@ -390,59 +388,4 @@ fn set_large_values(connection: &mut RawConnection, count: usize) {
 fn limit_free_memory(connection: &mut RawConnection, free_bytes: i64) {
     let limit = connection.info_number("used_memory") as i64 + free_bytes;
     connection.check(&format!("CONFIG SET maxmemory {limit} -> +OK"));
-}
-
-/// Starts a Redis Cluster whose masters own [`SLOT_RANGES`], and waits until it has formed.
-fn start_redis_cluster() -> [RedisMaster; 3] {
-    let masters = [RedisMaster::start(), RedisMaster::start(), RedisMaster::start()];
-
-    for (index, master) in masters.iter().enumerate() {
-        master.request(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
-        master.request(&format!("CLUSTER ADDSLOTSRANGE {}", SLOT_RANGES[index]));
-    }
-    for (index, master) in masters.iter().enumerate() {
-        for other in &masters[..index] {
-            master.request(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.port(), other.bus_port));
-        }
-    }
-
-    for master in &masters {
-        wait_for_text("cluster_state:ok", || master.query("CLUSTER INFO"));
-    }
-    masters
-}
-
-/// A node of a Redis Cluster.
-struct RedisMaster {
-    redis: Redis,
-    /// The port on which the nodes talk to each other.
-    bus_port: u16,
-}
-
-impl RedisMaster {
-    fn start() -> RedisMaster {
-        let bus_port = free_port();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()];
-        RedisMaster { redis: Redis::start(&options), bus_port }
-    }
-
-    fn port(&self) -> u16 {
-        self.redis.port
-    }
-
-    /// Sends a command, which must not fail.
-    fn request(&self, command: &str) -> Response {
-        let mut client = Client::connect(&format!("127.0.0.1:{}", self.port())).unwrap();
-        client.request_checked(&split_byte_args(command)).unwrap()
-    }
-
-    /// Like [`Self::request`], for a command that returns text.
-    fn query(&self, command: &str) -> String {
-        String::from_utf8(self.request(command).value().unwrap()).unwrap()
-    }
-
-    fn count_keys(&self) -> usize {
-        let Response::Integer(count) = self.request("DBSIZE") else { panic!("not a number") };
-        count as usize
-    }
 }
