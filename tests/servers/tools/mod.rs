@@ -1,5 +1,7 @@
 //! The programs around the store: backups, the benchmark, monitoring and the demo.
 //!
+//! - With any data, server and fault, an export, a restore or `--delete-prefix` succeeds only if it
+//!   has missed no key: `random_backups/`.
 //! - An export has every key with its expiry time, or says what is missing: `exports.rs`.
 //! - A restore writes exactly what was exported, or says what it could not: `restores.rs`.
 //! - A restore notices a failover that may have lost its keys: `failovers.rs`.
@@ -23,6 +25,7 @@ mod demo;
 mod exports;
 mod failovers;
 mod monitoring;
+mod random_backups;
 mod redis_cluster;
 mod redis_migration;
 mod restores;

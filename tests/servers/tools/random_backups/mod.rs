@@ -1,0 +1,203 @@
+//! Checks `kvstore export`, a restore and `--delete-prefix` with seeded data, servers and faults.
+//!
+//! The worst bug of such a tool is silent: it misses keys, and reports success. That usually takes
+//! a combination that no example has, such as a small database beside a large one, or a restart of
+//! a master that the user has not named. So every combination is held to the same rules:
+//!
+//! - Exit code 0 means that the work is complete: the backup or the target has every key that has
+//!   not expired, with its value and expiry time, or no key with the prefix remains.
+//! - A run without a fault exits with 0, and so does a run whose fault the tool must tolerate.
+//! - No run writes a wrong value, or changes a key that it should leave alone.
+//!
+//! A seed chooses a data set, a source and a target (`cases`). The tool first runs without a fault,
+//! which shows what requests it sends. Then it runs with each fault (`faults`), before one of those
+//! requests. The `gateway` between the tool and the servers injects the fault. The servers are real
+//! (`real_servers`) or a mock of Redis (`mock_redis`), and `checks` judges each run.
+//! `backup_file` reads what an export has written.
+//!
+//! A harmful fault that happens to cost no key proves little, because either exit code is then
+//! correct. So it is repeated at other points, and the test fails if it has never cost a key.
+//!
+//! A failure prints its seed, and `SEED=n` runs only that one.
+//!
+//! ## What is left out
+//!
+//! A run has one fault, which strikes before the tool's final checks. The backup itself is not
+//! damaged: see `restores.rs` and `damaged_backups.rs` for that. This store runs as a single node
+//! in memory: `exports.rs` and `failovers.rs` have its clusters and disks.
+
+mod backup_file;
+mod cases;
+mod checks;
+mod faults;
+mod gateway;
+mod mock_redis;
+mod real_servers;
+
+use std::collections::BTreeSet;
+
+use kvstore::random::Random;
+
+use self::cases::{Case, SERVER_KINDS, SHAPES, ServerKind, Shape};
+use self::checks::{Harness, Job, Tool};
+use self::faults::{Fault, FaultPlan, Scenario, list_scenarios};
+use crate::common::{have_redis, require, seed_or};
+
+/// Each kind of server is a source and a target twice: see [`Case::generate`].
+const QUICK_SEED_COUNT: u64 = 2 * SERVER_KINDS.len() as u64;
+
+/// At how many points one case tries a fault that has not cost any key yet.
+const ATTEMPTS_MAX: usize = 6;
+
+#[test]
+fn an_export_succeeds_only_with_every_key() {
+    check_quick_seeds(Tool::Export);
+}
+
+#[test]
+fn a_restore_succeeds_only_with_every_key() {
+    check_quick_seeds(Tool::Restore);
+}
+
+#[test]
+fn deleting_a_prefix_succeeds_only_if_no_key_remains() {
+    check_quick_seeds(Tool::DeletePrefix);
+}
+
+#[test]
+#[ignore = "starts a Redis Cluster"]
+fn the_tools_keep_their_promises_with_a_real_redis_cluster_in_ci() {
+    require!(have_redis());
+    let harness = Harness::start_with_redis_cluster();
+    let seed = seed_or(0);
+    let shape = Shape::OnlyDatabaseZero;
+    let out_of_redis = Case::new(seed, shape, ServerKind::RealCluster, ServerKind::Store);
+    let into_redis = Case::new(seed, shape, ServerKind::Store, ServerKind::RealCluster);
+
+    let mut coverage = Coverage::default();
+    check_case(&harness, Tool::Export, &out_of_redis, &mut coverage);
+    check_case(&harness, Tool::Restore, &out_of_redis, &mut coverage);
+    check_case(&harness, Tool::Restore, &into_redis, &mut coverage);
+    check_case(&harness, Tool::DeletePrefix, &into_redis, &mut coverage);
+
+    let has_lost_keys = coverage.faults.iter().any(|(fault, _victim)| *fault == Fault::Restart);
+    assert!(has_lost_keys, "no restart of a master has cost a key");
+}
+
+fn check_quick_seeds(tool: Tool) {
+    let harness = Harness::start();
+    let mut coverage = Coverage::default();
+
+    if std::env::var_os("SEED").is_some() {
+        check_case(&harness, tool, &Case::generate(seed_or(0)), &mut coverage);
+        return;
+    }
+
+    for seed in 0..QUICK_SEED_COUNT {
+        check_case(&harness, tool, &Case::generate(seed), &mut coverage);
+    }
+
+    let gaps = coverage.find_gaps(tool);
+    assert!(gaps.is_empty(), "the seeds of {tool:?} have never reached {gaps:#?}");
+}
+
+fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverage) {
+    let job = Job::prepare(harness, tool, case);
+    let server = job.server_kind();
+    let mut random = Random(case.seed);
+
+    let undisturbed = job.run_and_check(None);
+    job.check_with_explicit_databases();
+    coverage.shapes.insert(case.shape);
+    coverage.servers.insert(server);
+    coverage.rare_states.extend(undisturbed.rare_states);
+
+    // The target lacks a database of the backup, so a fault could not make the run any worse.
+    if !undisturbed.is_complete {
+        return;
+    }
+
+    for scenario in list_scenarios(tool, server) {
+        let Scenario { fault, timing, victim } = scenario;
+
+        // The other shapes are there for their data, so a sample of the faults will do.
+        let gets_all_faults = case.shape == Shape::Uneven || server == ServerKind::RealCluster;
+        if !gets_all_faults && !random.one_in(5) {
+            continue;
+        }
+
+        let attempts = if gets_all_faults && timing.is_random() { ATTEMPTS_MAX } else { 1 };
+        for _ in 0..attempts {
+            let plan = FaultPlan::choose(scenario, &undisturbed.requests, &mut random);
+            let Some(plan) = plan else { continue };
+
+            let outcome = job.run_and_check(Some(plan));
+            let is_effective = !outcome.is_complete || !fault.can_cost_keys(tool, server);
+            if outcome.has_fault_begun && is_effective {
+                coverage.faults.insert((fault, victim));
+                break;
+            }
+        }
+    }
+}
+
+/// What the cases have reached.
+#[derive(Default)]
+struct Coverage {
+    shapes: BTreeSet<Shape>,
+    servers: BTreeSet<ServerKind>,
+    /// The faults that have cost keys, or that have struck and must be tolerated, with their
+    /// victims.
+    faults: BTreeSet<(Fault, usize)>,
+    rare_states: BTreeSet<RareState>,
+}
+
+/// A state that a run without a fault reaches only with the right data and server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RareState {
+    EmptyPageBeforeTheEnd,
+    RepeatedKey,
+    DatabaseThatTheFirstMasterLacks,
+    ExpiredKeyThatTheTargetHas,
+    DatabaseThatTheTargetLacks,
+}
+
+impl Coverage {
+    fn find_gaps(&self, tool: Tool) -> Vec<String> {
+        let mut gaps = Vec::new();
+        for shape in SHAPES {
+            if !self.shapes.contains(&shape) {
+                gaps.push(format!("{shape:?}"));
+            }
+        }
+
+        for server in SERVER_KINDS {
+            if !self.servers.contains(&server) {
+                gaps.push(format!("{server:?}"));
+            }
+            for Scenario { fault, victim, .. } in list_scenarios(tool, server) {
+                if !self.faults.contains(&(fault, victim)) {
+                    gaps.push(format!("an effective {fault:?} on node {victim} of {server:?}"));
+                }
+            }
+        }
+
+        let rare_states: &[RareState] = match tool {
+            Tool::Export => &[
+                RareState::EmptyPageBeforeTheEnd,
+                RareState::RepeatedKey,
+                RareState::DatabaseThatTheFirstMasterLacks,
+            ],
+            Tool::Restore => {
+                &[RareState::ExpiredKeyThatTheTargetHas, RareState::DatabaseThatTheTargetLacks]
+            }
+            Tool::DeletePrefix => &[RareState::EmptyPageBeforeTheEnd],
+        };
+        for state in rare_states {
+            if !self.rare_states.contains(state) {
+                gaps.push(format!("{state:?}"));
+            }
+        }
+        gaps
+    }
+}
