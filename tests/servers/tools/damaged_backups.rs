@@ -59,6 +59,10 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
     let (server, mut connection) = start_and_connect(&[]);
     let backup = make_large_backup(&server);
     let without_end_marker = &backup[..backup.rfind('*').unwrap()];
+    let format_1 = String::from_utf8(FORMAT_1.to_vec()).unwrap();
+    let (without_last_checksum, _) = without_end_marker.rsplit_once('*').unwrap();
+    let incomplete_marker =
+        "*3\r\n$6\r\nCLIENT\r\n$7\r\nSETNAME\r\n$25\r\nkvstore-export-incomplete\r\n";
     connection.set("order", "paid");
 
     for (faulty, message) in [
@@ -68,6 +72,10 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
         ),
         (backup[..backup.len() / 2].into(), "…truncated: it ends in the middle…--salvage\n"),
         (format!("{without_end_marker}{backup}"), "…its end marker is missing…"),
+        (format!("{without_end_marker}{incomplete_marker}"), "…is incomplete…--salvage\n"),
+        (format!("{without_last_checksum}{incomplete_marker}"), "…number 250 is missing…"),
+        (format_1.replace("keys:2", "keys:3"), "…it has 2 of its 3 keys…"),
+        (format_1.replace("SELECT", "UNLINK"), "…unexpected request 'UNLINK 3'…"),
         (backup[100..].into(), "…beginning is missing…"),
         (backup.replace("SET", "SXT"), "…its begin marker is damaged. Nothing was written\n"),
         (

@@ -7,12 +7,20 @@ use std::net::TcpStream;
 
 use kvstore::client::Response;
 
+use super::unexpected_replies::{Rule, start_mock};
 use crate::common::{
     LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, encode_pipeline, have_redis,
     kvstore, lines_of, listen, require, run_client, spawn, wait_until,
 };
 
 const MAY_HAVE_LOST_KEYS: &str = "…may have lost the keys…run the restore again\n";
+
+// What mocks of this store reply to `INFO`.
+const NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:1\nnode_id:a";
+const NODE_B: &str = "$36\r\nkvstore_version:1\nrun_id:2\nnode_id:b";
+const RESTARTED_NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:3\nnode_id:a";
+
+const ECHO: Rule = ("ECHO", "$4\r\nsent");
 
 /// The append-only file of a promoted replica has only what the replica had received.
 #[test]
@@ -77,6 +85,40 @@ fn a_restore_fails_if_a_raft_cluster_takes_over_from_a_node_outside_it() {
 
     from_outside.expect(1, "", MAY_HAVE_LOST_KEYS);
     via_outside.expect(1, "", MAY_HAVE_LOST_KEYS);
+}
+
+/// The restore writes to node A, and then to node B. Both are mocks.
+#[test]
+fn a_restore_trusts_only_the_replication_within_one_raft_cluster() {
+    const TWO_VOTERS: &str = "$23\r\nraft_voters:2\nnode_id:b";
+    const ONE_VOTER: &str = "$23\r\nraft_voters:1\nnode_id:b";
+    // A proxy has passed the request on to node C.
+    const OTHER_NODE: &str = "$23\r\nraft_voters:2\nnode_id:c";
+
+    for (replication, peers, code) in [
+        (TWO_VOTERS, "*1\r\n$15\r\nid=a role=voter", 0),
+        (TWO_VOTERS, "*1\r\n$18\r\nid=a state=refused", 1),
+        (ONE_VOTER, "*1\r\n$17\r\nid=a role=learner", 1),
+        (OTHER_NODE, "*1\r\n$15\r\nid=a role=voter", 1),
+    ] {
+        let first = start_mock(&[ECHO, ("INFO", NODE_A)]);
+        let second = start_mock(&[
+            ECHO,
+            ("INFO replication", replication),
+            ("INFO", NODE_B),
+            ("PEERS", peers),
+        ]);
+
+        restore_over_connections_to(&[first, second]).expect(code, "", "…keys written: 2 …");
+    }
+}
+
+#[test]
+fn a_node_that_restarts_from_its_directory_lacks_the_writes_of_another_node() {
+    let nodes = [NODE_A, NODE_B, RESTARTED_NODE_A];
+    let ports = nodes.map(|server_info| start_mock(&[ECHO, ("INFO", server_info)]));
+
+    restore_over_connections_to(&ports).expect(1, "", MAY_HAVE_LOST_KEYS);
 }
 
 #[test]
