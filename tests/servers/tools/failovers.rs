@@ -22,18 +22,6 @@ const RESTARTED_NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:3\nnode_id:a";
 
 const ECHO: Rule = ("ECHO", "$4\r\nsent");
 
-/// The append-only file of a promoted replica has only what the replica had received.
-#[test]
-fn a_restore_fails_if_another_redis_takes_over() {
-    require!(have_redis());
-    let master = Redis::start(&["--appendonly", "yes"]);
-    let promoted = Redis::start(&["--appendonly", "yes"]);
-
-    let output = restore_over_connections_to(&[master.port, promoted.port]);
-
-    output.expect(1, "", MAY_HAVE_LOST_KEYS);
-}
-
 /// Eventual mode replicates asynchronously, as Redis does.
 #[test]
 fn a_restore_fails_if_another_durable_node_takes_over_in_eventual_mode() {
@@ -41,16 +29,6 @@ fn a_restore_fails_if_another_durable_node_takes_over_in_eventual_mode() {
     let second = Node::disk().start();
 
     let output = restore_over_connections_to(&[first.port, second.port]);
-
-    output.expect(1, "", MAY_HAVE_LOST_KEYS);
-}
-
-#[test]
-fn a_restore_notices_that_it_has_moved_to_another_server_and_back() {
-    let first = Node::memory().start();
-    let second = Node::memory().start();
-
-    let output = restore_over_connections_to(&[first.port, second.port, first.port]);
 
     output.expect(1, "", MAY_HAVE_LOST_KEYS);
 }

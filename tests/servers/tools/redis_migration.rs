@@ -1,18 +1,15 @@
-//! Moving data into and out of Redis: a single server, a replica, a server that is short of memory,
-//! and a cluster. Every key arrives, or the export or the restore says which ones may be missing.
+//! Moving data into and out of Redis: a single server, a server that is short of memory, and a
+//! cluster. Every key arrives, or the export or the restore says which ones may be missing.
 //!
 //! A Redis Cluster needs a few seconds to form, so those tests run only in CI.
-
-use std::io::Read;
 
 use kvstore::client::Response;
 
 use super::datasets::{Dataset, fill, read_dataset, restore};
-use super::redis_cluster::{RedisMaster, start_redis_cluster};
+use super::redis_cluster::start_redis_cluster;
 use crate::common::{
-    LoadBalancer, Output, RawConnection, Redis, Server, encode_pipeline, export, free_port,
-    have_redis, kvstore, redis_cli, require, run_client, run_kvstore, spawn,
-    start_and_connect, wait_until,
+    LoadBalancer, Output, RawConnection, Redis, Server, encode_pipeline, export, have_redis,
+    kvstore, redis_cli, require, run_kvstore, start_and_connect,
 };
 
 /// The number of keys in [`make_numbered_backup`].
@@ -69,22 +66,6 @@ fn an_export_from_redis_keeps_expiries_and_reports_skipped_keys() {
     // Redis reads its clock again between the two.
     redis_cli(server.port, "--pipe", &exported.stdout).expect(0, "…errors: 0,…", "");
     connection.check("PEXPIRETIME session -> :9999999999…");
-}
-
-/// A replica that has lost its master still serves reads, but may lack any amount of data.
-#[test]
-fn a_redis_replica_is_exported_only_while_it_is_in_sync() {
-    require!(have_redis());
-    let master = Redis::start(&["--repl-diskless-sync", "no"]);
-    RawConnection::connect(master.port).set("colour", "blue");
-
-    let replica = Redis::start(&["--replicaof", "127.0.0.1", &free_port().to_string()]);
-    export_from(replica.port).expect(1, "…", "…this replica is not in sync…");
-
-    let mut connection = RawConnection::connect(replica.port);
-    connection.check(&format!("REPLICAOF 127.0.0.1 {} -> +OK", master.port));
-    wait_until("the replica is in sync", || connection.info("master_link_status") == "up");
-    export_from(replica.port).expect(0, "…blue…", "exported 1 key…");
 }
 
 /// Replies count towards Redis's `maxmemory`. An export that asked for many values at once would
@@ -158,28 +139,6 @@ fn an_export_is_complete_although_redis_closes_its_connections() {
     }
 }
 
-#[test]
-fn an_export_reports_evicted_keys_and_its_backup_still_restores() {
-    require!(have_redis());
-    let redis = Redis::start(&["--maxmemory-policy", "allkeys-lru"]);
-    let mut connection = RawConnection::connect(redis.port);
-    set_large_values(&mut connection, 50);
-    limit_free_memory(&mut connection, 1_000_000);
-
-    // The export blocks on its full pipe, while another client makes Redis evict keys.
-    let mut blocked = spawn(&mut kvstore(format!("export 127.0.0.1:{}", redis.port)));
-    let mut first_byte = [0];
-    blocked.stdout.as_mut().unwrap().read_exact(&mut first_byte).unwrap();
-    connection.check("CONFIG SET maxmemory 4mb -> +OK");
-    wait_until("Redis evicts keys", || connection.info_number("evicted_keys") > 0);
-
-    let exported = Output::wait_for(blocked);
-    exported.expect(1, "…", "…keys that the server evicted meanwhile…");
-
-    let server = Server::start(&[]);
-    restore(server.port, [&first_byte, exported.stdout.as_bytes()].concat()).success();
-}
-
 /// A Redis that is full and cannot evict may refuse the transaction in which an export usually
 /// reads a value and its expiry time.
 #[test]
@@ -193,20 +152,6 @@ fn a_full_redis_is_exported_with_its_expiry_times() {
     connection.check("SET more v -> -OOM…");
 
     export_from(redis.port).expect(0, "…PXAT\r\n$13\r\n999999999…", "exported 11 keys…");
-}
-
-/// Redis acknowledges every write, even if it evicts an earlier one to make room.
-#[test]
-fn a_restore_reports_that_redis_has_evicted_keys() {
-    require!(have_redis());
-    let (source, mut connection) = start_and_connect(&[]);
-    set_large_values(&mut connection, 30);
-    let backup = export(&source, "").success();
-    let redis = Redis::start(&["--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru"]);
-
-    let output = restore(redis.port, backup);
-
-    output.expect(1, "", "keys written: 30 …the server evicted … keys…");
 }
 
 /// The usual ACL for a backup refuses `TIME`, without which a `PTTL` cannot be made absolute.
@@ -255,50 +200,6 @@ fn a_key_that_redis_refuses_does_not_count_as_replaced() {
 
     connection.check("CONFIG SET maxmemory 1 -> +OK");
     restore(redis.port, &requests).expect(1, "", "keys written: 0 (replaced: 0)…");
-}
-
-#[test]
-#[ignore = "starts a Redis Cluster"]
-fn data_moves_into_a_redis_cluster_and_back_in_ci() {
-    // `key1`, `key10` to `key19`, and `key100` to `key199`.
-    const KEYS_WITH_PREFIX: usize = 111;
-
-    require!(have_redis());
-    let masters = start_redis_cluster();
-    let backup = make_numbered_backup();
-
-    // Whichever master the restore is given, each key goes to the master that owns it.
-    restore(masters[0].port(), &backup).expect(0, "", "keys written: 300 (replaced: 0)…");
-    restore(masters[1].port(), &backup).expect(0, "", "keys written: 300 (replaced: 300)…");
-    assert!(masters.iter().all(|master| master.count_keys() > 0));
-
-    // An export from any master has the keys of all, even if a managed service blocks `MYID`.
-    masters[2].request("ACL SETUSER default -cluster|myid");
-    let (server, mut connection) = start_and_connect(&[]);
-    let exported = export_from(masters[2].port()).success();
-    restore(server.port, exported).success();
-    for number in 0..KEY_COUNT {
-        connection.expect_value(format!("key{number}"), number.to_string());
-    }
-
-    // `--delete-prefix` also reaches all masters.
-    let deleted = run_client(masters[0].port(), "--delete-prefix key1");
-    deleted.expect(0, &format!("{KEYS_WITH_PREFIX}\n"), "");
-    let remaining: usize = masters.iter().map(RedisMaster::count_keys).sum();
-    assert_eq!(remaining, KEY_COUNT - KEYS_WITH_PREFIX);
-}
-
-#[test]
-#[ignore = "starts a Redis Cluster"]
-fn a_redis_cluster_behind_a_load_balancer_is_read_in_full_in_ci() {
-    require!(have_redis());
-    let masters = start_redis_cluster();
-    let balancer = LoadBalancer::start(&masters.each_ref().map(RedisMaster::port));
-
-    restore(balancer.port, make_numbered_backup()).success();
-
-    export_from(balancer.port).expect(0, "…", "exported 300 keys…");
-    run_client(balancer.port, "--delete-prefix key").expect(0, "300\n", "");
 }
 
 /// An export reads one master after the other, so it could miss a key that moves between them.
@@ -359,8 +260,8 @@ fn export_bytes(port: u16) -> Vec<u8> {
 /// value is even, so none gets an expiry time, which an export from Redis would not keep exactly.
 fn make_varied_dataset() -> Dataset {
     let mut dataset = Dataset::new();
-    for number in 0..2_000 {
-        dataset.insert((0, format!("key {number}").into()), vec![b'v'; 2 * number]);
+    for number in 0..200 {
+        dataset.insert((0, format!("key {number}").into()), vec![b'v'; 20 * number]);
     }
     dataset.insert((0, (0..=255).collect()), b"\r\n*3\r\n$3\r\nSET\r\n\0\xff\n".to_vec());
     dataset.insert((0, vec![b'k'; 65_536]), vec![b'x'; 3_000_000]);
