@@ -36,7 +36,6 @@ use std::time::{Duration, Instant};
 use super::bootstrap::Bootstrap;
 use super::write_gate::WriteGate;
 use crate::base::error::{Code, Error, Result};
-use crate::base::locks::lock;
 use crate::base::types::RunId;
 use crate::command::operation::Mutation;
 use crate::replication::clock_skew::is_clock_skew_refusal;
@@ -74,14 +73,16 @@ impl ReadGate {
     }
 
     /// Returns whether this node tells its operator to save its data and replace it. It is fenced,
-    /// has taken the place of a lost member, or has timestamps that are too far in the future.
+    /// or has timestamps that are too far in the future.
+    ///
+    /// A stranger's claim that this node has lost its data does not count. The stranger may belong
+    /// to another cluster, and the member that this node awaits may still return.
     pub(crate) fn is_stranded(&self) -> bool {
         let is_fenced = self.write_gate.refusal_reason().is_some();
-        let may_have_lost_data = lock(self.cluster.members()).identity_mismatch_reason().is_some();
 
         let links = self.cluster.links();
         let is_too_far_ahead = links.values().any(|link| is_clock_skew_refusal(&link.peer.state()));
-        is_fenced || may_have_lost_data || is_too_far_ahead
+        is_fenced || is_too_far_ahead
     }
 
     /// Waits until this node has the data on which the results and the effects of `mutations`

@@ -15,11 +15,10 @@ use crate::replication::clock_skew::clock_skew_error;
 /// Puts a node into a state in which it recommends an export.
 type Trouble = fn(&DurableNode);
 
-const TROUBLES: [(&str, Trouble); 7] = [
+const TROUBLES: [(&str, Trouble); 6] = [
     ("removed", remove),
     ("stale copy", |node| node.replication.manager.write_gate.mark_stale_copy()),
     ("duplicate id", suspect_duplicate),
-    ("lost directory", ask_for_another_id),
     ("future timestamps, noticed here", |node| refuse(node, clock_skew_error(0).refusal())),
     ("future timestamps, noticed by the peer", receive_clock_skew_error),
     ("failed disk", fill_disk),
@@ -41,11 +40,6 @@ fn receive_clock_skew_error(node: &DurableNode) {
 
 fn refuse(node: &DurableNode, refusal: Refusal) {
     node.replication.link_to(PEER).peer.set_state(PeerState::Refused(refusal));
-}
-
-fn ask_for_another_id(node: &DurableNode) {
-    let hello = Hello { recipient: HelloRecipient::Node(9), ..durable_hello_from(4) };
-    node.replication.receive_hello(&hello);
 }
 
 pub(super) fn fill_disk(node: &DurableNode) {
@@ -101,4 +95,17 @@ fn a_refusal_that_recommends_no_export_holds_a_stale_reader_back() {
 
         assert!(error.to_string().contains("catching up"), "{}: {error}", refusal.message);
     }
+}
+
+/// Another cluster may still dial this address for a member that it once had here.
+#[test]
+fn a_stranger_that_expects_another_node_does_not_let_a_stale_reader_through() {
+    let node = DurableNode::new(FsyncPolicy::Always);
+    drop(node.connect_peer());
+    let hello = Hello { recipient: HelloRecipient::Node(9), ..durable_hello_from(4) };
+    node.replication.receive_hello(&hello);
+
+    let error = node.serve_stale_reader("GET missing").expect_err("the member may return");
+
+    assert!(error.to_string().contains("catching up"), "{error}");
 }
