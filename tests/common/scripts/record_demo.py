@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Records the README's animation from the real demo: the leader is cut off, and then healed.
+"""Records the README's animation from the real demo: the leader is killed, and then restarted.
 
     cargo build --release
     tests/common/scripts/record_demo.py target/release/kvstore src/book/assets/demo.gif
 
 Needs chromium, ffmpeg and the ports 8080 to 8082. The animation plays at the speed at which it was
-recorded. It is cropped to the explanation, the nodes and the count of lost writes, and the README
-shows it without scaling. Install the font Inter, which the page prefers.
+recorded. It is cropped to the nodes and their logs, and the README shows it without scaling. It
+shows no lab, so that it gives away no answer. Install the font Inter, which the page prefers.
 """
 
 import base64
@@ -22,15 +22,15 @@ from pathlib import Path
 # The narrowest window in which each log is beside its node.
 WIDTH = 800
 HEIGHT = 1100
-MARGIN_BELOW_LOSSES = 7
+MARGIN = 8
 FRAMES_PER_SECOND = 10
 BYTES_MAX = 1_500_000
 
 # The script of the animation, in seconds.
 WARM_UP = 3
-BEFORE_CUT = 3
-AFTER_ELECTION = 3
-AFTER_VERDICT = 1
+BEFORE_KILL = 3
+AFTER_ELECTION = 4
+AFTER_RESTART = 2
 AFTER_CLIENTS_STOP = 2
 LAST_FRAME = 3
 
@@ -138,23 +138,23 @@ def running_demo(program, *options):
 
 
 def record(browser, address):
-    """Runs the lab, and returns the part of the window to keep, as ffmpeg's crop filter wants it."""
+    """Breaks the cluster, and returns the part of the window to keep, as ffmpeg's crop filter wants it."""
     browser.call("Emulation.setDeviceMetricsOverride",
                  width=WIDTH, height=HEIGHT, deviceScaleFactor=1, mobile=False)
     browser.call("Page.navigate", url=address)
     browser.watch_until_text("guide-label", "Introduction")
-    browser.click("isolated-leader-lab")
+    browser.click("skip-introduction")
     browser.watch(WARM_UP)
 
     browser.call("Page.startScreencast", format="png")
-    browser.watch(BEFORE_CUT)
-    browser.click("guide-action")
+    browser.watch(BEFORE_KILL)
+    browser.evaluate("document.querySelector('[data-role=leader] .kill').click()")
     browser.watch_until_text("guide-title", "took over")
     browser.watch(AFTER_ELECTION)
 
     browser.click("guide-action")
-    browser.watch_until_text("guide-title", "Dropped")
-    browser.watch(AFTER_VERDICT)
+    browser.watch_until_text("guide-title", "All nodes follow")
+    browser.watch(AFTER_RESTART)
 
     # With the clients paused, all three nodes end on the same value.
     browser.click("pause-clients")
@@ -162,11 +162,10 @@ def record(browser, address):
     browser.watch_until("document.getElementById('losses').classList.contains('good')")
     browser.call("Page.stopScreencast")
 
-    guide = browser.evaluate("document.getElementById('guide').getBoundingClientRect().toJSON()")
-    losses = browser.evaluate("document.getElementById('losses').getBoundingClientRect().toJSON()")
-    bottom = losses["bottom"] + MARGIN_BELOW_LOSSES
+    head = browser.evaluate("document.getElementById('cluster-head').getBoundingClientRect().toJSON()")
+    body = browser.evaluate("document.getElementById('cluster-body').getBoundingClientRect().toJSON()")
     return ":".join(str(round(pixels)) for pixels in
-                    [guide["width"], bottom - guide["top"], guide["left"], guide["top"]])
+                    [body["width"], body["bottom"] - head["top"], body["left"], head["top"]])
 
 
 def encode(frames, crop, folder, output):
@@ -180,7 +179,8 @@ def encode(frames, crop, folder, output):
         playlist.append(f"file {number}.png\nduration {replaced_at - shown_at:.3f}\n")
     (folder / "playlist").write_text("".join(playlist))
 
-    filters = (f"crop={crop},fps={FRAMES_PER_SECOND},split[a][b];[a]palettegen[palette];"
+    filters = (f"crop={crop},pad=iw+{2 * MARGIN}:ih+{2 * MARGIN}:{MARGIN}:{MARGIN}:white,"
+               f"fps={FRAMES_PER_SECOND},split[a][b];[a]palettegen[palette];"
                "[b][palette]paletteuse=dither=none:diff_mode=rectangle")
     subprocess.run(["ffmpeg", "-loglevel", "error", "-y", "-f", "concat", "-i", folder / "playlist",
                     "-filter_complex", filters, "-final_delay", str(100 * LAST_FRAME), output],
