@@ -48,6 +48,11 @@ impl Fault {
         matches!(self, Fault::Replace | Fault::LongAbsence)
     }
 
+    /// Returns whether this fault ends the process, and with it the connections of its clients.
+    pub fn kills_process(self) -> bool {
+        matches!(self, Fault::Kill | Fault::Replace | Fault::LongAbsence)
+    }
+
     /// Begins the part of this fault that happens on `node` itself. [`Outage`] does the rest.
     pub fn begin(self, node: &mut Node) {
         match self {
@@ -102,6 +107,17 @@ impl Outage {
 
     /// Begins all faults, waits for the duration of the outage, and ends them.
     pub fn run(&self, cluster: &mut RaftCluster) {
+        self.begin(cluster);
+        thread::sleep(self.duration);
+        self.end(cluster);
+    }
+
+    /// Returns the fault of the node with this index, if it is a victim.
+    pub fn fault_of(&self, node: usize) -> Option<Fault> {
+        self.faults.iter().find(|(_, victim)| *victim == node).map(|(fault, _)| *fault)
+    }
+
+    pub fn begin(&self, cluster: &mut RaftCluster) {
         for &(fault, victim) in &self.faults {
             if fault == Fault::Replace {
                 remove_from_membership(cluster, victim);
@@ -116,9 +132,9 @@ impl Outage {
                 evict_log_entries(cluster);
             }
         }
+    }
 
-        thread::sleep(self.duration);
-
+    pub fn end(&self, cluster: &mut RaftCluster) {
         for &(fault, victim) in &self.faults {
             fault.end(&mut cluster[victim]);
             if fault == Fault::Replace {

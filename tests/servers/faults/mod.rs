@@ -2,6 +2,7 @@
 //!
 //! - A single node and a Raft cluster are linearizable, and eventual mode is not: `histories.rs`.
 //! - Raft stays linearizable through faults of every kind, and recovers soon: `outages.rs`.
+//! - A Raft node that is cut off serves no stale read, on any connection: `stale_reads.rs`.
 //! - A Raft node that is stopped or removed leaves no write in doubt: `departures.rs`.
 //! - The writes of a pipeline keep their order when the leader changes: `pipelines.rs`.
 //! - Transactions and increments are atomic, and never applied twice: `transactions.rs`.
@@ -12,14 +13,17 @@
 //! Most of these tests stage no exact scenario. They run concurrent clients, record the replies,
 //! and check afterwards that the replies are consistent with the guarantee. `injection.rs` has the
 //! faults, and `workload.rs` has the clients whose histories are checked for linearizability.
+//! `idle_connections.rs` adds clients that wait for the worst moment to read.
 
 mod convergence;
 mod departures;
 mod histories;
+mod idle_connections;
 mod injection;
 mod outages;
 mod pipelines;
 mod silent_cuts;
+mod stale_reads;
 mod transactions;
 mod true_replies;
 mod workload;

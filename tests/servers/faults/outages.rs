@@ -7,17 +7,19 @@
 //! `SEED=n` repeats the same choices, though not with the same timing.
 
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::Client;
 use kvstore::random::Random;
 
+use super::idle_connections::{IdleConnections, OPEN_FILES_NEEDED};
 use super::injection::{Fault, Outage};
 use super::workload::{ALL_KEYS, assert_linearizable, record_history, wait_for_puts};
 use crate::common::released::previous_release;
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, binary, own_keys, pick, seed_or,
-    wait_for_text,
+    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, binary, have_open_files, own_keys,
+    pick, seed_or, wait_for_text, wait_until,
 };
 use crate::linearizability::{Operation, Recorder};
 
@@ -91,7 +93,7 @@ fn check_outages(
         while let Some(outage) = next_outage(&cluster) {
             println!("{outage:?}");
             let puts_before = recorder.acknowledged();
-            outage.run(&mut cluster);
+            let idle_connections = run_with_idle_connections(&outage, &mut cluster);
             let healed_at = Instant::now();
 
             let had_healthy_majority = outage.faults.len() * 2 < programs.len();
@@ -103,6 +105,10 @@ fn check_outages(
                 wait_until_writable(address);
             }
             assert_within(RECOVERY_TIME_MAX.as_secs(), healed_at);
+
+            if let Some(idle_connections) = idle_connections {
+                idle_connections.check_replies();
+            }
         }
     });
 
@@ -117,6 +123,47 @@ fn check_outages(
         node.kill();
     }
     recorder
+}
+
+/// Runs `outage`, with idle connections at every node that survives it. They send their reads as
+/// soon as the healthy nodes have overwritten the data, and the outage lasts at least until then.
+/// Returns `None` if the healthy nodes are no majority, or if the outage is meant to be brief.
+fn run_with_idle_connections(
+    outage: &Outage,
+    cluster: &mut RaftCluster,
+) -> Option<IdleConnections> {
+    // Some outages have to end before the cluster has reacted to them.
+    const BRIEF_OUTAGE_MAX: Duration = Duration::from_millis(500);
+
+    let mut surviving = Vec::new();
+    let mut healthy = Vec::new();
+    for (index, address) in cluster.addresses().into_iter().enumerate() {
+        let fault = outage.fault_of(index);
+        if !fault.is_some_and(Fault::kills_process) {
+            surviving.push(address.clone());
+        }
+        if fault.is_none() {
+            healthy.push(address);
+        }
+    }
+
+    let has_healthy_majority = healthy.len() * 2 > cluster.nodes.len();
+    let is_brief = outage.duration <= BRIEF_OUTAGE_MAX;
+    if !has_healthy_majority || is_brief || !have_open_files(OPEN_FILES_NEEDED) {
+        outage.run(cluster);
+        return None;
+    }
+
+    let mut connections = IdleConnections::open(&surviving);
+    outage.begin(cluster);
+    let began_at = Instant::now();
+
+    wait_until("the healthy majority writes", || connections.try_overwrite(&healthy[0]));
+    connections.send_reads();
+
+    thread::sleep(outage.duration.saturating_sub(began_at.elapsed()));
+    outage.end(cluster);
+    Some(connections)
 }
 
 /// Waits until the node at `address` acknowledges a write. A timeout shows the last error.
