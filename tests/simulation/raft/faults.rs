@@ -167,6 +167,7 @@ impl Cluster {
         self.machines[node].compact();
         self.net.count(Event::Compacted);
         self.after_core_call(node);
+        self.check_disk(node);
 
         // The compacted entries stay in memory, so the node lacks them only after a restart.
         if self.net.one_in(2) {

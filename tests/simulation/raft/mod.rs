@@ -32,6 +32,10 @@
 //! - *Accurate match index*: a follower has the entries that its leader believes it has.
 //! - *No lost updates*: of the transactions that watch one version of a key, at most one succeeds.
 //!
+//! A broken rule violates one of these properties only if several faults follow in the right order.
+//! So the rules themselves are checked too: `exchanges` checks each vote, acknowledgement and read
+//! round, and `claims` compares what a node says about its commits and its disk with the facts.
+//!
 //! *Liveness* is checked once the faults have ended: writes succeed again, the membership lists the
 //! right nodes, and all members have the same store. Last, the history of everything that the
 //! clients saw must be *linearizable* (see `tests/linearizability`).
@@ -50,7 +54,7 @@
 //! |---|---|
 //! | `schedule` | one run from start to end: read this first |
 //! | `cluster`, `node` | the main loop, and the state of one node |
-//! | `safety`, `liveness` | the checks |
+//! | `safety`, `exchanges`, `claims`, `liveness` | the checks |
 //! | `faults`, `disasters` | what goes wrong with some nodes, and with all of them |
 //! | `messages` | how the network loses, duplicates and delays messages |
 //! | `links`, `handlers` | how a node sends requests, and how it replies to them |
@@ -60,9 +64,11 @@
 
 #[path = "../../linearizability/checker/mod.rs"]
 mod checker;
+mod claims;
 mod clients;
 mod cluster;
 mod disasters;
+mod exchanges;
 mod faults;
 mod handlers;
 mod links;
@@ -123,14 +129,14 @@ fn clusters_agree_through_new_faults() {
 // The core has no switches for bugs. Each one is planted in the code that drives the core: search
 // this directory for its name. The rarer a bug is, the more seeds its range has.
 bugs! {
-    // Mostly caught by election safety.
+    // Bugs in elections.
 
     /// A node sends messages before its term and vote are on disk.
     VoteSentBeforeSync: random_faults, 266..2_266;
     /// A candidate counts a vote once more, under the id of another voter.
     VoteCountedTwice: random_faults, 34..2_034;
 
-    // Mostly caught by the check of the match index.
+    // Bugs in acknowledgements.
 
     /// A node treats log records as durable as soon as they are written.
     AcknowledgedBeforeSync: random_faults, 11..2_011;
@@ -139,7 +145,7 @@ bugs! {
     /// A follower removes the entries after those of a request, even though none conflicts.
     StaleAppendTruncatesLog: random_faults, 3..2_003;
 
-    // Mostly caught by leader completeness.
+    // Bugs that lose committed entries.
 
     /// A leader commits an entry of an older term because a majority has it (Figure 8).
     OlderTermCommittedByCounting: random_faults, 39_888..99_888;

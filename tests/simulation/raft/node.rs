@@ -49,6 +49,8 @@ pub struct Node {
     pub disk_recovers_at_ms: Option<u64>,
 
     // State transfers to this node.
+    /// The start of the latest transfer.
+    pub transfer_start: Option<TransferStart>,
     /// How many times a transfer has changed the store since the node started.
     pub transfer_changes: u64,
     /// A transfer may have brought changes of entries up to this index. Until the node has applied
@@ -69,6 +71,12 @@ pub struct Node {
     pub confirmed_round_of_any_term: u64,
     /// The latest acknowledgement from each node.
     pub acknowledgements: BTreeMap<NodeId, Acknowledgement>,
+}
+
+/// The moment at which a follower has agreed to a state transfer.
+pub struct TransferStart {
+    pub leader: NodeIndex,
+    pub applied_index: Index,
 }
 
 impl Node {

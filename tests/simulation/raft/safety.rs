@@ -6,13 +6,14 @@
 //! entries existed, and which were committed. The first node to establish a fact records it, and
 //! every later one must agree. Proofs call such a record a *history variable*.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore::raft::{Entry, PersistentState, Replica};
+use kvstore::raft::{Entry, EntryId, Membership, PersistentState, Replica};
 use kvstore::types::{ClusterId, Index, NodeId, Term};
 
 use super::cluster::Cluster;
+use super::exchanges::ExchangeRecord;
 use super::machine::{Machine, Store};
 use crate::network::NodeIndex;
 
@@ -36,12 +37,15 @@ impl Oracles {
 /// The history of all nodes of one cluster.
 #[derive(Default)]
 pub struct Oracle {
+    pub exchanges: ExchangeRecord,
     leaders: BTreeMap<Term, NodeId>,
-    entries: HashMap<(Index, Term), ObservedEntry>,
+    entries: BTreeMap<EntryId, ObservedEntry>,
     commits: BTreeMap<Index, Commit>,
     /// The contents of a store that has applied the log up to each index. Nodes apply several
     /// entries at a time, so some indexes are missing.
     stores: BTreeMap<Index, Store>,
+    /// The membership at some of the committed indexes.
+    memberships: BTreeMap<Index, Arc<Membership>>,
 }
 
 /// An entry that some node has had in its log.
@@ -74,7 +78,7 @@ impl Oracle {
         };
 
         let observed = ObservedEntry { entry: Arc::clone(entry), previous_term };
-        let first = self.entries.entry((entry.index, entry.term)).or_insert(observed.clone());
+        let first = self.entries.entry(EntryId::of(entry)).or_insert(observed.clone());
         assert_eq!(*first, observed, "log matching");
     }
 
@@ -102,6 +106,39 @@ impl Oracle {
         );
     }
 
+    /// Returns the entries from `index` on that any node has had in its log.
+    pub fn list_entries_from(&self, index: Index) -> impl Iterator<Item = EntryId> {
+        self.entries.range(EntryId { index, term: 0 }..).map(|(id, _)| *id)
+    }
+
+    pub fn is_committed(&self, entry: EntryId) -> bool {
+        self.commits.get(&entry.index).is_some_and(|commit| commit.entry_term == entry.term)
+    }
+
+    /// Whether `entry` can never be committed: another entry has its index, or it would have to
+    /// follow a committed entry of a later term.
+    pub fn is_ruled_out(&self, entry: EntryId) -> bool {
+        match self.commits.range(..=entry.index).next_back() {
+            Some((&index, commit)) if index == entry.index => commit.entry_term != entry.term,
+            Some((_, commit)) => commit.entry_term > entry.term,
+            None => false,
+        }
+    }
+
+    /// Checks that all nodes have the same membership at the committed `index`.
+    pub fn observe_membership(&mut self, index: Index, members: &Arc<Membership>) {
+        let first = self.memberships.entry(index).or_insert_with(|| Arc::clone(members));
+        assert_eq!(first, members, "the membership at index {index}");
+    }
+
+    /// Checks that a read at `index` sees all that was committed up to the leader's `term`. If a
+    /// later leader has committed more, the read round fails.
+    pub fn check_read_index(&self, term: Term, index: Index) {
+        for (missed_index, commit) in self.commits.range(index + 1..) {
+            assert!(commit.committed_in_term > term, "a read misses the entry at {missed_index}");
+        }
+    }
+
     /// Whether a leader of `term` has been observed.
     pub fn has_leader_for(&self, term: Term) -> bool {
         self.leaders.contains_key(&term)
@@ -115,6 +152,10 @@ impl Oracle {
 
         let first_leader = *self.leaders.entry(term).or_insert(id);
         assert_eq!(first_leader, id, "election safety: term {term} has two leaders");
+
+        // A ready leader evaluates writes, so its store must have those of all earlier leaders.
+        let has_applied_own_entry = log.term_at(leader.applied_index()) == Some(term);
+        assert!(has_applied_own_entry || !leader.is_ready_leader(), "node {id} is ready too early");
 
         // Check only the last entry that was committed in an earlier term. If the leader has that
         // one, it has the ones before it too, by log matching.
