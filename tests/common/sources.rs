@@ -49,3 +49,42 @@ pub fn leading_identifier(text: &str) -> &str {
 pub fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
+
+/// Returns the string literals in `directory`, without those of tests and of the small stores.
+pub fn program_string_literals(directory: &str) -> Vec<String> {
+    let mut literals = Vec::new();
+
+    for path in find_files(directory, &[".rs"]) {
+        if is_test_file(&path) || path.starts_with(repository().join("src/book")) {
+            continue;
+        }
+
+        let source = read(&path);
+        let end = source.find("#[cfg(test)]\nmod tests {").unwrap_or(source.len());
+        literals.extend(string_literals(&source[..end]));
+    }
+    literals
+}
+
+/// Returns the string literals in Rust source code. Escape sequences are left out.
+fn string_literals(source: &str) -> Vec<String> {
+    // Remove the quotation marks that do not delimit a string: those in comments and characters.
+    let code_lines: Vec<&str> =
+        source.lines().map(str::trim_start).filter(|line| !line.starts_with("//")).collect();
+    let code = code_lines.join("\n").replace("'\"'", "");
+
+    let mut literals = Vec::new();
+    let mut open_literal: Option<String> = None;
+    let mut characters = code.chars();
+    while let Some(character) = characters.next() {
+        match (character, &mut open_literal) {
+            ('"', None) => open_literal = Some(String::new()),
+            ('"', Some(_)) => literals.extend(open_literal.take()),
+            // This also joins the lines of a literal that continues after a backslash.
+            ('\\', Some(_)) => _ = characters.next(),
+            (_, Some(literal)) => literal.push(character),
+            (_, None) => {}
+        }
+    }
+    literals
+}

@@ -5,6 +5,7 @@
 //! module of a crate to use any other, so these tests enforce the layering, by searching the source
 //! for paths that begin with `crate::`. Comments and tests are exempt.
 
+#[allow(dead_code)]
 #[path = "../common/sources.rs"]
 mod sources;
 

@@ -19,8 +19,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use sources::{
-    find_files, is_identifier_char, is_test_file, leading_identifier, read, relative_path,
-    repository,
+    find_files, is_identifier_char, is_test_file, leading_identifier, program_string_literals,
+    read, relative_path, repository,
 };
 
 /// Returns the README, the two maps and the pages of the manual.
@@ -355,7 +355,7 @@ fn find_side_effects(code: &str) -> Vec<&'static str> {
 /// a placeholder such as `{address}`.
 #[test]
 fn every_message_in_the_troubleshooting_tables_occurs_in_the_program() {
-    let literals = program_string_literals();
+    let literals = program_string_literals("src");
     let page = read("src/book/manual/troubleshooting.md");
 
     let mut message_count = 0;
@@ -381,43 +381,4 @@ fn contains_message(literal: &str, message: &str) -> bool {
         rest = after;
     }
     true
-}
-
-/// Returns the string literals of the program, without those of its tests and of the small stores.
-fn program_string_literals() -> Vec<String> {
-    let mut literals = Vec::new();
-
-    for path in find_files("src", &[".rs"]) {
-        if is_test_file(&path) || path.starts_with(repository().join("src/book")) {
-            continue;
-        }
-
-        let source = read(&path);
-        let end = source.find("#[cfg(test)]\nmod tests {").unwrap_or(source.len());
-        literals.extend(string_literals(&source[..end]));
-    }
-    literals
-}
-
-/// Returns the string literals in Rust source code. Escape sequences are left out.
-fn string_literals(source: &str) -> Vec<String> {
-    // Remove the quotation marks that do not delimit a string: those in comments and characters.
-    let code_lines: Vec<&str> =
-        source.lines().map(str::trim_start).filter(|line| !line.starts_with("//")).collect();
-    let code = code_lines.join("\n").replace("'\"'", "");
-
-    let mut literals = Vec::new();
-    let mut open_literal: Option<String> = None;
-    let mut characters = code.chars();
-    while let Some(character) = characters.next() {
-        match (character, &mut open_literal) {
-            ('"', None) => open_literal = Some(String::new()),
-            ('"', Some(_)) => literals.extend(open_literal.take()),
-            // This also joins the lines of a literal that continues after a backslash.
-            ('\\', Some(_)) => _ = characters.next(),
-            (_, Some(literal)) => literal.push(character),
-            (_, None) => {}
-        }
-    }
-    literals
 }

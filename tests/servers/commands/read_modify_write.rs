@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::common::{
-    FAULT_INJECTION, Node, Server, assert_like, free_port, peer_row, start_and_connect,
-    start_linked, transcript_steps, wait_for_peer_state, wait_for_value,
+    FAULT_INJECTION, Node, Server, assert_lacks_message, assert_like, free_port, peer_row,
+    start_and_connect, start_linked, transcript_steps, wait_for_peer_state, wait_for_value,
 };
 
 /// Commands that depend on the old value, and their replies in this order on an empty node.
@@ -28,7 +28,7 @@ fn a_node_executes_read_modify_write_commands_until_it_has_a_peer() {
     // Alone, the node executes all of them, and has no reason to recommend Raft mode.
     connection.check(COMMANDS);
     connection.check("WATCH b; MULTI; INCR b -> +OK; +OK; +QUEUED");
-    assert!(!first.log().contains("--raft"), "{}", first.log());
+    assert_lacks_message(first.log(), "src/replication", "--raft");
 
     // A peer joins while that transaction is still open.
     let second = Node::memory().peer(first.port).start();

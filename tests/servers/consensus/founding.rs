@@ -7,9 +7,9 @@ use kvstore::config::{Configuration, Settings};
 use tempfile::TempDir;
 
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, assert_ok, free_ports, kvstore, listen,
-    never_reply, query, readiness, remove_member, replication_number, run, wait_for_peers,
-    wait_for_reply, wait_until, wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, assert_lacks_message, assert_ok,
+    free_ports, kvstore, listen, never_reply, query, readiness, remove_member, replication_number,
+    run, wait_for_peers, wait_for_reply, wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 /// Two of three would be a majority. But the third may be the only one that has the data.
@@ -28,7 +28,7 @@ fn the_cluster_is_created_when_the_last_founder_starts() {
 
     // The silent seed must not be described as if this node ran in eventual mode.
     let peers = wait_for_peers(&cluster[1], "role=unknown");
-    assert!(!peers.contains("needs_raft"), "{peers}");
+    assert_lacks_message(peers, "src/node", "needs_raft");
 
     cluster[0].restart();
     cluster.wait_until_ready();
@@ -138,7 +138,7 @@ fn the_only_voter_does_not_wait_for_a_dead_seed_when_it_stops() {
 
     node.wait_for_log("stopped by SHUTDOWN");
     let log = node.take().log();
-    assert!(!log.contains("may be missing"), "{log}");
+    assert_lacks_message(log, "src/consensus", "stopping, although");
 }
 
 /// The remaining member has no keys yet, but it accepts writes, so the other node must not.

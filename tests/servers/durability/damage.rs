@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::sample_data::{create_sample_directory, expect_recovery, find_file, store_sample_keys};
 use crate::common::disk::{self, expect_refusal, run_check};
-use crate::common::{Node, Server, assert_like, wait_for_value, wait_until};
+use crate::common::{Node, Server, assert_lacks_message, assert_like, wait_for_value, wait_until};
 
 // Offsets in a log file. `src/durability/segment.rs` documents the layout.
 const VERSION_OFFSET: usize = 7;
@@ -158,7 +158,7 @@ fn a_damaged_cluster_member_is_advised_to_start_empty() {
     for options in [&[][..], &["--salvage"], &["--peer", &seed]] {
         let failure = expect_refusal(directory, options, &format!("PEER FORGET {id}"));
         assert_like(&failure, "…restart with an empty --data-dir…");
-        assert!(!failure.contains("from a backup"), "{failure}");
+        assert_lacks_message(failure, "src/durability", "from a backup");
     }
 
     // The log is intact again, but the file with the node's id and its peers is gone.
@@ -228,7 +228,7 @@ fn preallocated_zeros_in_a_raft_log_are_not_a_torn_write() {
     let output = run_check(directory.path(), "--raft");
 
     output.expect(0, "…are valid…", "…");
-    assert!(!output.stderr.contains("torn write"), "{}", output.stderr);
+    assert_lacks_message(output.stderr, "src/durability", "torn write");
 }
 
 /// Creates a data directory whose log has one frame for the key `a`, and then one for `b`.

@@ -10,7 +10,9 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::sample_data::create_sample_directory;
-use crate::common::{Server, assert_has, binary, command_from, have, require, run, shell_quote};
+use crate::common::{
+    Server, assert_has, assert_lacks_message, binary, command_from, have, require, run, shell_quote,
+};
 
 /// On macOS, an SMB share or an exFAT drive refuses the call that `std` uses, but accepts a plain
 /// `fsync`.
@@ -89,7 +91,7 @@ fn missing_fsync_or_flock_support_is_reported() {
 
         let failure = result.expect_err("the server does not start");
         assert_has(&failure, reason);
-        assert!(!failure.contains("make it writable"), "{failure}");
+        assert_lacks_message(failure, "src/durability", "see chown");
     }
 }
 

@@ -12,7 +12,9 @@ use kvstore::node::ConnectionState;
 use tempfile::TempDir;
 
 use crate::common::disk::sum_file_sizes;
-use crate::common::{Node, Server, disk, encode_pipeline, open_node, wait_until};
+use crate::common::{
+    Node, Server, assert_lacks_message, disk, encode_pipeline, open_node, wait_until,
+};
 
 /// `SIGKILL` gives a process no chance to save anything, so whatever it has acknowledged must
 /// already be in a file. That includes deletes, or a restart would bring deleted keys back.
@@ -157,7 +159,7 @@ fn a_raft_log_is_preallocated_and_recovery_accepts_its_zeros() {
     // Recovery cuts off the unused zeros without a warning, and starts a second log.
     server.restart();
     server.connect().check("SET last v; GET k -> +OK; '19'");
-    assert!(!server.log().contains("torn"), "{}", server.log());
+    assert_lacks_message(server.log(), "src/durability", "torn write");
     assert!(read_len(&first_log) < TRIMMED_BYTES_MAX, "the zeros are still there");
 
     // The node detects a deleted log by the total size of its files. The zeros of the second log

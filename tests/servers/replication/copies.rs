@@ -12,9 +12,9 @@ use std::fs;
 
 use super::remedies::{REJOIN, check_rejoins};
 use crate::common::{
-    FAST_ELECTIONS, Node, assert_has, assert_ok, get, peer_row, query, replicate, start_linked,
-    wait_for_field, wait_for_peer_row, wait_for_peer_state, wait_for_peers, wait_for_reply,
-    wait_for_text, wait_for_value, wait_until_linked,
+    FAST_ELECTIONS, Node, assert_has, assert_lacks_message, assert_ok, get, peer_row, query,
+    replicate, start_linked, wait_for_field, wait_for_peer_row, wait_for_peer_state,
+    wait_for_peers, wait_for_reply, wait_for_text, wait_for_value, wait_until_linked,
 };
 
 /// The error with which a suspected copy refuses a write.
@@ -142,8 +142,8 @@ fn a_quick_restart_logs_no_warning_about_a_copy() {
     wait_for_peer_state(&new_b, a.port, "live");
 
     for log in [new_b.log(), a.log()] {
-        assert!(!log.contains("copied"), "{log}");
-        assert!(!log.contains("refused the peer"), "{log}");
+        assert_lacks_message(&log, "src/peers", "copied");
+        assert_lacks_message(&log, "src/peers", "refused the peer");
     }
 }
 

@@ -52,7 +52,8 @@ fn an_unresponsive_or_trickling_peer_blocks_no_client() {
 
     // The traffic of a failed attempt is counted too.
     let row = peer_row(&a, trickling_port).expect("A lists the seed");
-    assert!(!row.contains("received_bytes=0 "), "{row}");
+    assert_has(&row, " received_bytes=");
+    assert!(!row.contains("received_bytes=0"), "{row}");
 }
 
 /// The peer announces an array of a billion elements. If A read the whole reply before checking it,

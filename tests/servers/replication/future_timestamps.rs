@@ -9,8 +9,8 @@
 use super::fake_peer::{REFUSED_FOR_CLOCK_SKEW, merge_from_the_future};
 use super::wrong_clock::{DAY_MS, WrongClock};
 use crate::common::{
-    Node, assert_ok, get, query, replicate, replication_number, start_linked, wait_for_peer_state,
-    wait_for_value, wait_until_not_ready, wait_until_ready,
+    Node, assert_lacks_message, assert_ok, get, query, replicate, replication_number, start_linked,
+    wait_for_peer_state, wait_for_value, wait_until_not_ready, wait_until_ready,
 };
 
 /// B's timestamps are only a little too far ahead for A. If B gave up on the records that A has
@@ -87,7 +87,7 @@ fn a_node_whose_clock_was_wrong_before_it_had_peers_is_refused_until_it_restamps
     b.restart();
     wait_for_peer_state(&b, a.port, "live");
     wait_until_ready(&b);
-    assert!(!b.log().contains("ahead of"), "{}", b.log());
+    assert_lacks_message(b.log(), "src/durability", "ahead of");
     assert_eq!(get(&b, "gone"), None);
 }
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, Node, RaftCluster, RawConnection, Server, assert_like, binary, command_from,
-    free_ports, have, kvstore, lines_of, put_all, query, replication_field, replication_number,
-    require, run, signal, skip, spawn, start_in_memory, start_linked, wait_for_reply, wait_until,
-    wait_until_ready,
+    ChildGuard, Node, RaftCluster, RawConnection, Server, assert_lacks_message, assert_like,
+    binary, command_from, free_ports, have, kvstore, lines_of, put_all, query, replication_field,
+    replication_number, require, run, signal, skip, spawn, start_in_memory, start_linked,
+    wait_for_reply, wait_until, wait_until_ready,
 };
 
 /// A part of the line that a server logs when it has received the first signal.
@@ -102,8 +102,8 @@ fn a_node_does_not_wait_for_a_stopped_peer_if_another_has_its_writes() {
     signal(server.pid(), "TERM");
 
     server.wait_for_log("stopped by a signal");
-    assert!(!server.log().contains("waiting for a peer"));
-    assert!(!server.log().contains("stopping with"));
+    assert_lacks_message(server.log(), "src/replication", "waiting for a peer to come back");
+    assert_lacks_message(server.log(), "src/replication", "stopping with");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_raft_leader_that_has_lost_its_majority_does_not_wait_for_its_peers() {
 
     assert_eq!(leader.exit_code(), Some(0));
     leader.wait_for_log("stopped by a signal");
-    assert!(!leader.log().contains("have not acknowledged"));
+    assert_lacks_message(leader.log(), "src/consensus", "stopping, although");
 }
 
 #[test]

@@ -11,10 +11,10 @@ use kvstore::node::ConnectionState;
 use tempfile::TempDir;
 
 use crate::common::{
-    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, assert_like, assert_ok,
-    assert_within, encode_pipeline, format_reply, http, own_keys, query, replicate, run_client,
-    start_in_memory, start_in_process, under_load, wait_for_reply, wait_for_value, wait_until,
-    wait_until_lost,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, assert_lacks_message,
+    assert_like, assert_ok, assert_within, encode_pipeline, format_reply, http, own_keys, query,
+    replicate, run_client, start_in_memory, start_in_process, under_load, wait_for_reply,
+    wait_for_value, wait_until, wait_until_lost,
 };
 
 #[test]
@@ -47,7 +47,7 @@ fn a_raft_node_does_not_wait_for_a_client_that_ignores_the_replies_to_its_reads(
 
     node.wait_for_log("stopped by SHUTDOWN");
     let log = node.take().log();
-    assert!(!log.contains("in doubt"), "{log}");
+    assert_lacks_message(log, "src/consensus", "in doubt");
 }
 
 #[test]

@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
 use crate::common::{
-    MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_like, encode_pipeline, http,
-    kvstore, resident_bytes, run, serve_in_process, signal, split_byte_args, temp_file_with,
-    wait_until, write_with_mode,
+    MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_like,
+    encode_pipeline, http, kvstore, resident_bytes, run, serve_in_process, signal, split_byte_args,
+    temp_file_with, wait_until, write_with_mode,
 };
 
 /// Replaces the 10 seconds that a client has to authenticate.
@@ -62,7 +62,7 @@ fn two_passwords_are_valid_during_a_rotation() {
 
     // Only the file with mode 0644 causes a warning.
     first.wait_for_log("others can read the password file");
-    assert!(!second.log().contains("others can read"));
+    assert_lacks_message(second.log(), "src/base", "others can read");
 }
 
 /// A password is also accepted without its trailing whitespace, which would leave an empty one.

@@ -9,8 +9,8 @@ use kvstore::client::Response;
 
 use super::unexpected_replies::{Rule, start_mock};
 use crate::common::{
-    LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, encode_pipeline, have_redis,
-    kvstore, lines_of, listen, require, run_client, spawn, wait_until,
+    LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, assert_lacks_message,
+    encode_pipeline, have_redis, kvstore, lines_of, listen, require, run_client, spawn, wait_until,
 };
 
 const MAY_HAVE_LOST_KEYS: &str = "…may have lost the keys…run the restore again\n";
@@ -117,7 +117,7 @@ fn a_restore_may_leave_a_server_that_has_accepted_no_write() {
 
     let output = Output::wait_for(client);
     output.expect(1, "", "…keys written: 1 …not written: 1 key, 'refused'…");
-    assert!(!output.stderr.contains("may have lost"), "{}", output.stderr);
+    assert_lacks_message(output.stderr, "src/tools", "may have lost");
 }
 
 #[test]
