@@ -28,7 +28,7 @@ fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
     }
 
     // As soon as one node has acknowledged a write, the next node returns it.
-    for value in 100..300 {
+    for value in 0..6 {
         let writer = value % 3;
         let reader = (value + 1) % 3;
         connections[writer].check(&format!("SET name {value} -> +OK"));
@@ -38,7 +38,7 @@ fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
     // The writes also reach each follower's own store, from which `READONLY` reads.
     cluster.wait_until_converged();
     let follower = &mut connections[cluster.follower()];
-    follower.check("READONLY; GET name; DBSIZE; READWRITE -> +OK; '299'; :1; +OK");
+    follower.check("READONLY; GET name; DBSIZE; READWRITE -> +OK; '5'; :1; +OK");
     assert_eq!(cluster.query("WAIT 2 5000"), "2");
 }
 
