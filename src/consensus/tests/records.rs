@@ -1,4 +1,4 @@
-//! The encoding of WAL records, and the cost of replaying them.
+//! The encoding of WAL records, and their replay.
 
 use std::time::{Duration, Instant};
 
@@ -60,45 +60,142 @@ fn a_store_record_in_a_snapshot_has_its_own_header() {
     assert!(snapshot.windows(expected.len()).any(|window| window == expected), "{snapshot:?}");
 }
 
-#[test]
-fn recovery_applies_committed_entries_to_limit_its_memory() {
-    // A log of 59 entries, with a commit marker after every tenth.
-    let mut entries = vec![first_entry(1)];
-    for index in 2..60 {
-        let key = format!("k{}", index % 7);
-        if index % 5 == 0 {
-            entries.push(delete_entry(index, 1, &key));
-        } else {
-            entries.push(put_entry(index, 1, &key, "v"));
-        }
-    }
-    let mut records = encoded(&WalRecord::HardState { term: 1, voted_for: None });
-    for entry in &entries {
-        encode_entry(entry, &mut records);
-        if entry.index % 10 == 0 {
-            records.extend(encode_commit(entry.index));
-        }
-    }
-    let batch = wal_batch(records);
+/// Writes a random WAL, and keeps the state that its replay must arrive at.
+struct RandomWal {
+    random: Random,
+    state: PersistentState,
+    records: Vec<u8>,
+}
 
-    // With no limit, nothing is applied. With a small one, most of the committed entries are.
-    for (retained_bytes, expected_base) in [(usize::MAX / 2, 0..=0), (400, 31..=50)] {
+impl RandomWal {
+    fn new(seed: u64) -> RandomWal {
+        let state = PersistentState { term: 1, ..PersistentState::default() };
+        RandomWal { random: Random(seed), state, records: Vec::new() }
+    }
+
+    fn write_records(&mut self, count: usize) {
+        for _ in 0..count {
+            match self.random.below(10) {
+                0 => self.replace_uncommitted_entries(),
+                1 => self.set_hard_state(self.state.term, Some(2)),
+                2 => self.commit(),
+                3 => self.repeat_entry(),
+                _ => self.append_entry(),
+            }
+        }
+    }
+
+    fn set_hard_state(&mut self, term: Term, voted_for: Option<NodeId>) {
+        self.state.term = term;
+        self.state.voted_for = voted_for;
+        self.records.extend(encoded(&WalRecord::HardState { term, voted_for }));
+    }
+
+    fn append_entry(&mut self) {
+        let index = self.state.last().index + 1;
+        let term = self.state.term;
+
+        let entry = if self.random.one_in(8) {
+            let members = Arc::new(Membership::single_voter(term, index, "localhost:1"));
+            Arc::new(Entry { index, term, payload: Payload::Membership(members) })
+        } else {
+            put_entry(index, term, &format!("k{}", index % 7), &term.to_string())
+        };
+        encode_entry(&entry, &mut self.records);
+        self.state.entries.push(entry);
+    }
+
+    fn repeat_entry(&mut self) {
+        let position = self.random.below(self.state.entries.len() as u64 + 1) as usize;
+        if let Some(entry) = self.state.entries.get(position) {
+            encode_entry(entry, &mut self.records);
+        }
+    }
+
+    fn replace_uncommitted_entries(&mut self) {
+        let last_kept = self.draw_index_from_commit();
+        self.state.entries.retain(|entry| entry.index <= last_kept);
+        self.set_hard_state(self.state.term + 1, None);
+        self.append_entry();
+    }
+
+    fn commit(&mut self) {
+        self.state.commit_index = self.draw_index_from_commit();
+        self.records.extend(encode_commit(self.state.commit_index));
+    }
+
+    /// Draws the commit index, or a later index of the log.
+    fn draw_index_from_commit(&mut self) -> Index {
+        let committed = self.state.commit_index.max(self.state.base.index);
+        committed + self.random.below(self.state.last().index - committed + 1)
+    }
+
+    /// Returns snapshot number 1. The records so far stay in the segment after it, before its
+    /// marker. Half of the snapshots hold a transferred state, which makes those records obsolete.
+    fn take_snapshot(&mut self) -> RecordBatch {
+        if self.random.one_in(2) {
+            self.set_hard_state(self.state.term + 1, None);
+            let index = self.draw_index_from_commit() + 1;
+            self.state.base = EntryId { index, term: self.state.term };
+            self.state.entries.clear();
+        }
+        self.state.members = members();
+        self.records.extend(encode_snapshot_marker(1));
+
+        let name = SegmentName { number: 1, kind: SegmentKind::RaftSnapshot };
+        RecordBatch { name, offset: 0, records: encode_snapshot_header(&self.state) }
+    }
+}
+
+/// To limit its memory, recovery applies the oldest entries as it goes. It must not apply one that
+/// a later record replaces, and must end with the same log as if it had kept them all.
+#[test]
+fn replaying_a_random_wal_restores_the_state_that_wrote_it() {
+    const SEEDS: u64 = 100;
+    const RETAINED_BYTES: usize = 200;
+
+    let mut applied_count = 0;
+    for seed in 0..SEEDS {
+        let mut wal = RandomWal::new(seed);
+        wal.write_records(15);
+        let snapshot = wal.take_snapshot();
+        wal.write_records(40);
+        let name = SegmentName { number: 2, kind: SegmentKind::RaftLog };
+        let segment = RecordBatch { name, offset: 0, records: wal.records };
+
         let store = KeyValueStore::new();
         let salvage = false;
-        let recovery = Recovery::new(&store, retained_bytes, salvage);
-        recovery.replay_batch(Some(&batch)).expect("valid records");
-        recovery.replay_batch(None).expect("valid records");
-        let state = recovery.finish();
+        let recovery = Recovery::new(&store, RETAINED_BYTES, salvage);
+        for batch in [Some(&snapshot), Some(&segment), None] {
+            recovery.replay_batch(batch).expect("valid records");
+        }
+        let recovered = recovery.finish();
 
-        assert_eq!(state.commit_index, 50);
-        assert_eq!(state.last().index, 59);
-        assert!(expected_base.contains(&state.base.index), "{state:?}");
+        let written = wal.state;
+        assert_eq!(recovered.term, written.term, "seed {seed}");
+        assert_eq!(recovered.voted_for, written.voted_for, "seed {seed}");
+        assert_eq!(recovered.commit_index, written.commit_index, "seed {seed}");
+        let last_committed = written.commit_index.max(written.base.index);
+        assert!(recovered.base.index <= last_committed, "seed {seed} applies too much");
 
-        let (applied, unapplied) = entries.split_at(state.base.index as usize);
-        assert_eq!(state.members.nodes.len(), if applied.is_empty() { 0 } else { 3 });
-        assert_eq!(contents_of(&store), expected_contents(applied));
-        assert_eq!(state.entries, unapplied);
+        let applied_len = (recovered.base.index - written.base.index) as usize;
+        let (applied, unapplied) = written.entries.split_at(applied_len);
+        assert_eq!(recovered.entries, unapplied, "seed {seed}");
+        assert_eq!(contents_of(&store), expected_contents(applied), "seed {seed}");
+        assert_eq!(recovered.members, last_membership(applied), "seed {seed}");
+        applied_count += applied_len;
     }
+    assert!(applied_count > 0, "recovery has kept every entry in memory");
+}
+
+/// Returns the membership after `entries`, which follow a snapshot with [`members`].
+fn last_membership(entries: &[Arc<Entry>]) -> Arc<Membership> {
+    for entry in entries.iter().rev() {
+        if let Payload::Membership(members) = &entry.payload {
+            return Arc::clone(members);
+        }
+    }
+    members()
 }
 
 #[test]
