@@ -4,7 +4,8 @@ use kvstore::command::operation::Operation;
 use kvstore::consensus::state_machine::transfer::StateTransfer;
 use kvstore::peers::messages::requests::PeerRequest;
 use kvstore::raft::{
-    AppendOutcome, MemberChange, RequestVote, RequestVoteReply, VoteKind, WaitOutcome,
+    AppendOutcome, EntryId, MemberChange, RequestVote, RequestVoteReply, SnapshotMeta, VoteKind,
+    WaitOutcome,
 };
 
 use crate::cluster::{Cluster, append_entries, entry_id};
@@ -225,6 +226,44 @@ fn a_delayed_merge_is_refused_once_the_follower_has_committed_more() {
 
     let refusal = cluster.machine_mut(3).handle_transfer_request(1, &delayed_merge).unwrap_err();
     assert!(refusal.to_string().contains("has changed since"), "{refusal}");
+}
+
+/// The follower may have acknowledged the entries after the base, and a leader may count on them.
+#[test]
+fn a_follower_that_has_the_base_of_a_transfer_keeps_its_log() {
+    let cluster = install_over_five_entries(entry_id(3, 1));
+
+    assert!(!cluster.node(2).is_installing());
+}
+
+/// The old log is longer than the base. If its length still counted as durable, the follower would
+/// acknowledge the next entries before they are on disk.
+#[test]
+fn an_install_outlasts_a_new_term_and_leaves_nothing_of_a_conflicting_log() {
+    let base = entry_id(3, 2);
+    let mut cluster = install_over_five_entries(base);
+
+    let follower = cluster.node_mut(2);
+    let outcome =
+        follower.handle_append_entries(3, &append_entries(3, entry_id(0, 0), &[], 0)).unwrap();
+    assert_eq!(outcome, AppendOutcome::Installing);
+
+    follower.begin_snapshot();
+    follower.handle_snapshot_written();
+    assert_eq!(follower.log().last(), base);
+    assert_eq!(follower.durable_index(), base.index);
+}
+
+/// Returns a cluster in which node 2 has five entries of term 1, and has just received an INSTALL.
+fn install_over_five_entries(base: EntryId) -> Cluster {
+    let mut cluster = Cluster::with_logs(&["1 1 2", "1 1 1 1 1", "1 1 2"]);
+    let follower = cluster.node_mut(2);
+    let members = follower.members().clone();
+
+    follower.handle_append_entries(1, &append_entries(2, entry_id(0, 0), &[], 0)).unwrap();
+    follower.begin_receiving(1).unwrap();
+    follower.handle_install(1, SnapshotMeta { base, members }).unwrap();
+    cluster
 }
 
 /// Otherwise the follower would need another transfer as soon as the first one ends.

@@ -267,3 +267,23 @@ fn a_state_transfer_invalidates_a_read_that_a_write_has_confirmed() {
 
     finish(&leader, batch).result().expect_err("the read may have seen half of the transfer");
 }
+
+/// A read goes straight to the store if all committed entries count as applied. So an entry must
+/// not count before its last record is there.
+#[test]
+fn an_entry_counts_as_applied_only_once_it_is_in_the_store() {
+    let node = TestNode::start(&ModelDisk::default());
+    let entries = [first_entry(1), put_entry(2, 1, "first", "1"), put_entry(3, 1, "last", "1")];
+    let request = encode_append_entries(&append_request(1, LOG_START, 3, &entries));
+    node.request(leader_of(1), PeerRequest::Append(request)).expect("accepted");
+    let applier = &node.consensus.applier;
+
+    thread::scope(|scope| {
+        // This keeps the applier from finishing.
+        let _locked = applier.store().lock_for_write(b"last");
+        scope.spawn(|| applier.apply_entries());
+
+        wait_for("the first record", || applier.store().version(b"first"));
+        assert!(node.consensus.driver.has_entries_to_apply());
+    });
+}
