@@ -1,10 +1,14 @@
 //! Evaluating requests on the leader of a single-node cluster.
 
+use std::collections::HashMap;
+
 use super::*;
+use crate::base::random::Random;
 use crate::base::types::LogPosition;
 use crate::command::operation::atomic::ATOMIC_BYTES_MAX;
 use crate::command::operation::{Action, Expiry, Mutation, Operation, ResultKind};
 use crate::consensus::state_machine::records::changes;
+use crate::consensus::state_machine::request::Proposal;
 use crate::raft::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Entry, Membership, Payload, PersistentState,
     Replica, WaitOutcome,
@@ -89,25 +93,58 @@ fn request_of<'a>(mutations: &[Mutation<'a>]) -> AtomicRequest<'a> {
     AtomicRequest { mutations: mutations.to_vec(), ..AtomicRequest::default() }
 }
 
+/// The counters that a leader must have once its whole log is applied.
+type Counters = HashMap<&'static [u8], i64>;
+
+/// Draws a mutation and applies it to `counters`. Also returns the result that it must have.
+fn draw_mutation(random: &mut Random, counters: &mut Counters) -> (Mutation<'static>, OpResult) {
+    let key = if random.one_in(2) { KEY } else { b"b" };
+
+    match random.below(10) {
+        0 => {
+            counters.clear();
+            (Mutation::FlushAll, OpResult::Ok)
+        }
+        1 => {
+            counters.insert(key, 1);
+            (Mutation::Key(Operation::put(key, b"1")), OpResult::Ok)
+        }
+        2 => {
+            let existed = counters.remove(key).is_some();
+            (Mutation::Key(Operation::delete(key)), OpResult::Integer(existed.into()))
+        }
+        _ => {
+            let counter = counters.entry(key).or_default();
+            *counter += 1;
+            let increment = Operation { key, action: Action::IncrBy(1) };
+            (Mutation::Key(increment), OpResult::Integer(*counter))
+        }
+    }
+}
+
+/// An earlier write may be in the same request, the open entry, a sealed entry or the store.
 #[test]
 fn an_operation_sees_earlier_unapplied_writes() {
-    use OpResult::{Integer, Ok};
+    const STEPS: usize = 2_000;
+    const MUTATIONS_PER_REQUEST_MAX: u64 = 3;
 
+    let mut random = Random(1);
     let mut leader = Leader::new();
-    assert_eq!(leader.unapplied_write(), None);
+    let mut counters = Counters::new();
 
-    // In the same request.
-    let results = leader.execute(&[PUT_1, INCREMENT, DELETE, DELETE, INCREMENT, PUT_2]);
-    assert_eq!(results, [Ok, Integer(2), Integer(1), Integer(0), Integer(1), Ok]);
-    assert_eq!(leader.unapplied_value(), Some(&b"2"[..]));
-
-    // In the open entry.
-    assert_eq!(leader.execute(&[INCREMENT]), [Integer(3)]);
-
-    // In a sealed entry.
-    leader.store_replica.seal_open_entry();
-    assert_eq!(leader.execute(&[INCREMENT, DELETE]), [Integer(4), Integer(1)]);
-    assert_eq!(leader.unapplied_write(), Some(UnappliedWrite::Delete));
+    for step in 0..STEPS {
+        match random.below(10) {
+            0 => leader.apply(),
+            1 => leader.commit(),
+            2 | 3 => leader.store_replica.seal_open_entry(),
+            _ => {
+                let mutation_count = 1 + random.below(MUTATIONS_PER_REQUEST_MAX);
+                let (mutations, expected): (Vec<_>, Vec<_>) =
+                    (0..mutation_count).map(|_| draw_mutation(&mut random, &mut counters)).unzip();
+                assert_eq!(leader.execute(&mutations), expected, "step {step}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -263,6 +300,24 @@ fn the_largest_request_that_passes_the_length_check_is_accepted() {
 
 /// The client waits for an index and a term. If the membership change took them, the client would
 /// be told that its write was committed.
+/// If the last entry is overwritten, the first may still be committed. A follower that knew only
+/// of the last would tell its clients that none of their writes has happened.
+#[test]
+fn a_forward_reply_names_the_first_and_the_last_entry_of_its_requests() {
+    let value = vec![0; OPEN_ENTRY_BYTES_MAX];
+    let mut proposal = Proposal::default();
+    proposal.push(&request_of(&[PUT_1]));
+    proposal.push(&request_of(&[Mutation::Key(Operation::put(KEY, &value))]));
+
+    let Leader { mut store_replica, store, cluster_ms } = Leader::new();
+    let first_index = store_replica.last_index_with_open() + 1;
+    let wants_read = false;
+    let reply = store_replica.handle_forward(1, wants_read, proposal.bytes(), cluster_ms, &store);
+
+    let appended = reply.expect("the proposal is valid").appended;
+    assert_eq!(appended, Some(AppendedRange { first_index, last_index: first_index + 1 }));
+}
+
 #[test]
 fn a_membership_change_does_not_take_the_index_of_the_open_entry() {
     let mut leader = Leader::new();
