@@ -1,6 +1,8 @@
 //! What a node may say before its records are on disk, and what happens if a disk loses them.
 
+use kvstore::command::operation::Operation;
 use kvstore::raft::AppendOutcome;
+use kvstore::raft::compaction::RETAINED_LOG_BYTES;
 
 use crate::cluster::{Cluster, append_entries, entry_id, put_operation};
 
@@ -79,6 +81,22 @@ fn a_reply_that_waited_for_the_disk_is_void_after_a_term_change() {
     assert_eq!(reply.outcome, AppendOutcome::StaleTerm);
 }
 
+/// The two followers are a majority, so the leader applies entries that its own disk lacks.
+#[test]
+fn a_leader_with_a_slow_disk_compacts_no_entry_before_it_is_durable() {
+    // Three of these, with their keys, are more than a leader retains.
+    let value = vec![0; RETAINED_LOG_BYTES / 3];
+    let mut cluster = Cluster::with_leader(3);
+
+    for _ in 0..3 {
+        cluster.propose(1, Operation::put(b"large", &value)).append(1, 2).append(1, 3);
+    }
+
+    let leader = cluster.node(1);
+    assert_eq!(leader.applied_index(), leader.durable_index() + 3);
+    assert!(leader.log().last_compacted.index <= leader.durable_index());
+}
+
 // Without `--fsync always`, a power loss can erase entries that a node has acknowledged. That
 // breaks an assumption of Raft, so the remaining cases would fail the safety checks of a script.
 
@@ -107,6 +125,9 @@ fn a_leader_whose_previous_entry_contradicts_a_committed_one_is_refused() {
     let error = result.unwrap_err().to_string();
     assert!(error.contains("log has diverged"), "{error}");
     assert_eq!(cluster.log_terms(2), "1 1 3");
+
+    cluster.time_out(2);
+    assert!(cluster.try_request_vote(2, 1).is_none(), "the diverged node campaigns");
 }
 
 #[test]
