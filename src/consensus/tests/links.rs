@@ -109,6 +109,24 @@ impl TestLink {
         }));
     }
 
+    /// Replies to each AppendEntries that the peer's log is empty, and returns the first request of
+    /// another kind.
+    pub(super) fn receive_transfer_step(&mut self) -> PeerRequest {
+        loop {
+            let request = self.receive();
+            let PeerRequest::Append(encoded) = &request else {
+                return request;
+            };
+
+            let append = decode_append_entries(encoded).expect("a valid request");
+            self.reply(PeerReply::Append(AppendEntriesReply {
+                term: append.term,
+                read_round: append.read_round,
+                outcome: AppendOutcome::Conflict(1),
+            }));
+        }
+    }
+
     /// Accepts the next AppendEntries with all of its entries, which also confirms its read round.
     pub(super) fn accept_append(&mut self) {
         let request = self.receive_append();

@@ -102,3 +102,16 @@ fn a_follower_whose_committed_entry_is_contradicted_stops_serving() {
     let read = prepare_linearizable_read(&mut follower.consensus.new_batch());
     assert!(read.is_err_and(|error| error.to_string().contains("diverged")));
 }
+
+/// The replica knows nothing of this, and goes on leading.
+#[test]
+fn a_leader_that_has_stopped_serving_does_not_resume_when_its_replica_changes() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let driver = &leader.consensus.driver;
+
+    driver.stop_serving("a second cluster".into());
+    driver.change_replica(|replica| replica.tick());
+
+    assert!(driver.inspect_replica(|replica| replica.is_ready_leader()));
+    assert!(!driver.is_ready_leader());
+}
