@@ -25,6 +25,7 @@ fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
                    +OK; :-9223372036854775808; :2; :1; ['0', ['c']]; +OK; nil; :0";
     for connection in &mut connections {
         assert_eq!(connection.query(requests), replies);
+        connection.check("SET k 1; WATCH k; MULTI; DEL k; EXEC -> +OK; +OK; +OK; +QUEUED; [:1]");
     }
 
     // As soon as one node has acknowledged a write, the next node returns it.
