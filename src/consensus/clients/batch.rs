@@ -11,7 +11,7 @@
 //! | `SET` on the leader | It joins the next entry of the log. | That entry is committed. |
 //! | `SET` on a follower | It is buffered for the leader. | The leader has put it into an entry, and that entry is committed. |
 //! | `GET` on the leader | It reads the store at once. | A majority has confirmed that this node still leads (a *read round*). |
-//! | `GET` on a follower | It waits until the leader's commit index (the *read index*) is confirmed and applied, and then reads. | Nothing more. The batch fails if a state transfer has interfered. |
+//! | `GET` on a follower | It waits until the leader's commit index (the *read index*) is confirmed and applied, and then reads. | Nothing more. |
 //!
 //! A write waits because a new leader may replace any entry that is not committed. A read waits
 //! because the store may lack an acknowledged write: a follower may lag, and a leader may have been
@@ -19,9 +19,11 @@
 //!
 //! A read also sees the earlier writes of its batch. The leader finds those in its log, and a
 //! follower first waits for their commit. On the leader, the commit of a write can replace the read
-//! round.
+//! round: see [`PendingReads::term_to_confirm`].
 //!
-//! If the wait fails, the replies that were held back may be wrong, so one error replaces them.
+//! If the wait fails, the replies that were held back may be wrong, so one error replaces them. The
+//! batch also fails if a *state transfer* overwrites the store with a leader's data between a read
+//! and its reply. To notice that, a read notes the [`TransferEpoch`], which every transfer changes.
 //!
 //! [`crate::node::commit_dependencies`] is the same idea for one node's disk: there a batch's
 //! replies wait for a position in the write-ahead log, and here they wait for a majority.
@@ -303,13 +305,13 @@ impl ClientBatch {
 
         // One read index serves the whole batch, because all of its requests had arrived before the
         // first was executed.
-        let read_index = self.pending.reads.as_follower.get_or_insert_with(|| {
+        let outcome = self.pending.reads.as_follower.get_or_insert_with(|| {
             let epoch = forwarder.wait_for_read_index();
             epoch.ok_or_else(|| refusals.unavailable_error(RefusedRequest::Read).refusal())
         });
 
         // An error fails only the reads. The batch's other replies are still valid.
-        match read_index {
+        match outcome {
             Ok(_) => Ok(()),
             Err(refusal) => Err(Error::Refused(refusal.clone())),
         }
@@ -321,8 +323,8 @@ impl ClientBatch {
     /// Ends the batch: waits until its replies may be sent. After an error, none of them may be.
     /// Either way, the connection's next request begins a new batch.
     pub(crate) fn finish(&mut self) -> Result<()> {
-        // The state leaves `self` before the wait, so that no outcome can pass it on. A write of
-        // this batch would otherwise confirm the reads of the next, which arrive after its commit.
+        // Take the state first, so that the next batch starts empty even after an error. A write of
+        // this batch must not confirm the reads of the next, which arrive after its commit.
         let mut ended = mem::take(&mut self.pending);
         ended.wait_for_majority(&self.parts)
     }
@@ -478,11 +480,13 @@ impl PendingReads {
 
     /// Returns the term that a read round has to confirm, or `None` if no round is needed.
     ///
-    /// A write confirms the leader's reads around it, if it is the batch's first write and has the
-    /// same term. That write entered the log after the whole batch had arrived. If a later leader
-    /// had committed anything by then, the write could never be committed. So its commit proves
-    /// that the reads have missed no later leader's write. This lets a leader answer such a batch
-    /// even after it has resigned, when it can start no round.
+    /// Suppose that a batch with a `GET` and a `SET` arrives at A, which believes that it leads
+    /// term 3. The `GET` is stale only if a later leader B committed a write before that arrival.
+    /// But then a majority had already left term 3, and will never accept the `SET`, which A
+    /// appends afterwards. So the commit of a write in the reads' term is as good as a round. This
+    /// lets a leader answer such a batch even after it has resigned, when it can start no round.
+    ///
+    /// The batch notes only the term of its first write. Reads in any other term need a round.
     fn term_to_confirm(&self, writes: &PendingWrites) -> Option<Term> {
         let term = self.as_leader?.term;
         if writes.first_write_term == Some(term) {
@@ -548,10 +552,10 @@ impl ClientBatch {
     }
 }
 
-/// Whether `request` is a client's write. Otherwise it only reads, and goes to the leader so that
-/// the leader deletes any expired key that it finds.
+/// Whether `request` is a client's write. Otherwise it is an *expiry check*, which only reads, and
+/// goes to the leader so that the leader deletes any expired key that it finds.
 ///
-/// Such a check confirms no read, because it gets no new entry unless a key has expired. And its
+/// An expiry check confirms no read, because it gets no new entry unless a key has expired. And its
 /// error must not mention a write, of which the client knows nothing.
 #[inline]
 fn is_client_write(request: &AtomicRequest) -> bool {
