@@ -1,6 +1,7 @@
 //! The [`SecondClusterGuard`] stops a node that seems to have created a second cluster by mistake.
-//! It has no state and no lock: it judges by the replica, the store and the member list. Its
-//! callers are the node's start, the handshake, the survey and `/readyz`.
+//! It judges by the replica, the store, and the last warning that the node has received. It takes
+//! no other lock while it holds that of the warning. Its callers are the node's start, the
+//! handshake, the survey and `/readyz`.
 //!
 //! Node A created the cluster, so it runs without `--peer`. If A loses its disk and restarts, it
 //! creates a second cluster, which would accept writes alongside the first. So A delays its first
@@ -12,17 +13,17 @@
 //!
 //! A then stops serving, provided that it is still alone and no client has stored a key in it. Any
 //! other node keeps serving, because the mistake may be the other side's, such as a typo in
-//! `--peer`.
+//! `--peer`. After a warning in a handshake, a creator that keeps serving is not ready, and admits
+//! no new member.
 //!
 //! This is best effort. If no warning arrives in time, A elects itself and accepts writes. Only
 //! `--bootstrap-expect` rules that out.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use super::survey::SurveyReport;
 use crate::base::locks::lock;
 use crate::consensus::driver::Driver;
-use crate::consensus::links::Links;
 use crate::consensus::state_machine::records::changes;
 use crate::peers::handshake::verdict::data_loss_reason;
 use crate::peers::messages::hello::Hello;
@@ -33,13 +34,18 @@ use crate::store::KeyValueStore;
 /// Decides whether this node's cluster is a mistake.
 pub(crate) struct SecondClusterGuard {
     driver: Arc<Driver>,
-    links: Arc<Links>,
     store: Arc<KeyValueStore>,
+    /// The address of the last node of another cluster that expected a different node here.
+    ///
+    /// Eventual mode keeps this in the member list, which ignores a warning from any node that it
+    /// lists. Here, that list also has seeds that were empty when they answered, and such a node
+    /// may have joined the real cluster since.
+    warned_by: Mutex<Option<String>>,
 }
 
 impl SecondClusterGuard {
-    pub(crate) fn new(driver: Arc<Driver>, links: Arc<Links>, store: Arc<KeyValueStore>) -> Self {
-        SecondClusterGuard { driver, links, store }
+    pub(crate) fn new(driver: Arc<Driver>, store: Arc<KeyValueStore>) -> Self {
+        SecondClusterGuard { driver, store, warned_by: Mutex::default() }
     }
 
     /// Gives an existing cluster the same chance to connect as at the first start, because this
@@ -54,15 +60,23 @@ impl SecondClusterGuard {
     /// Handles a `Hello` from a node of another cluster. If that node expected a different node at
     /// this address, this one has probably lost its data and created a second cluster by mistake.
     pub(crate) fn handle_other_cluster(&self, peer: &Hello) {
-        // A node that has had data, or has other members, keeps serving, and only reports that it
-        // is not ready.
-        if peer.is_for(self.driver.id()) || !self.is_alone_and_unused() {
+        // A node that joined its cluster was sent there with `--peer`, whatever was at its address
+        // before.
+        if peer.is_for(self.driver.id()) || !self.has_created_own_cluster() {
             return;
         }
+        *lock(&self.warned_by) = Some(peer.address.clone());
 
-        if let Some(reason) = self.identity_mismatch_reason() {
-            self.driver.stop_serving(reason);
+        // A node that has had data, or has other members, keeps serving.
+        if self.is_alone_and_unused() {
+            self.driver.stop_serving(data_loss_reason(&peer.address));
         }
+    }
+
+    /// Handles a `Hello` from a member. If the warning came from its address, the operator has
+    /// moved that machine into this cluster, and the warning no longer applies.
+    pub(crate) fn handle_member(&self, member: &Hello) {
+        lock(&self.warned_by).take_if(|address| *address == member.address);
     }
 
     /// Handles the survey of a member of another cluster.
@@ -72,16 +86,10 @@ impl SecondClusterGuard {
         }
     }
 
-    /// Returns a warning if a peer expected another node at this address, so that this node may
-    /// have lost its data.
-    ///
-    /// This applies only to a node that created its own cluster. A node that joined one was sent
-    /// there with `--peer`, whatever was at its address before.
+    /// Returns a warning if this node has created its own cluster, and a node of another cluster
+    /// expected a different node at this address.
     pub(crate) fn identity_mismatch_reason(&self) -> Option<String> {
-        if !self.has_created_own_cluster() {
-            return None;
-        }
-        lock(self.links.member_list()).identity_mismatch_reason()
+        lock(&self.warned_by).as_deref().map(data_loss_reason)
     }
 
     /// Whether this node looks like a member that has lost its data and created a new cluster.

@@ -90,7 +90,10 @@ fn build_hello_reply(handler: &Arc<dyn PeerHandler>, dialer: &Hello) -> Result<H
     }
 
     let verdict = classify_peer(&**handler, &own, dialer);
-    if suggests_data_loss(verdict, &own, dialer) {
+
+    // The dialer was looking for a member that this node may have replaced. With `--raft`, that is
+    // evidence only if the dialer is of another cluster, and the handler judges it.
+    if verdict == Verdict::Misdirected && !own.is_raft {
         lock(handler.member_list()).record_identity_mismatch(dialer);
     }
 
@@ -111,17 +114,6 @@ fn build_hello_reply(handler: &Arc<dyn PeerHandler>, dialer: &Hello) -> Result<H
             record_refusal(&**handler, verdict, &own, dialer);
             build_refusal(&**handler, verdict, &own, dialer)
         }
-    }
-}
-
-/// Returns whether the dialer was looking for a member that this node may have replaced.
-fn suggests_data_loss(verdict: Verdict, own: &Hello, dialer: &Hello) -> bool {
-    match verdict {
-        // A Raft node that lost its data and was restarted without `--peer` has founded a cluster
-        // of its own. So with `--raft`, only a dialer from another cluster is evidence.
-        Verdict::ClusterIdMismatch => !dialer.is_for(own.node_id),
-        Verdict::Misdirected => !own.is_raft,
-        _ => false,
     }
 }
 
