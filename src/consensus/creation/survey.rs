@@ -118,30 +118,13 @@ impl Survey<'_> {
     }
 
     /// Asks each IP address of `seed`.
-    ///
-    /// A name such as `localhost` has both an IPv4 and an IPv6 address, and a node listens on only
-    /// one of them. So it is enough that all addresses of one family answer.
     fn ask_seed(&self, seed: &str) -> Vec<Result<SurveyReport, String>> {
         let addresses = match resolve(seed) {
             Ok(addresses) if !addresses.is_empty() => addresses,
             Ok(_) => return vec![Err("the host name has no IP address".into())],
             Err(error) => return vec![Err(error.to_string())],
         };
-        let prefers_ipv4 = addresses[0].is_ipv4();
-        let (preferred, others): (Vec<_>, Vec<_>) =
-            addresses.into_iter().partition(|address| address.is_ipv4() == prefers_ipv4);
-
-        let mut reports = self.ask_each(&preferred);
-        if reports.iter().all(Result::is_ok) || others.is_empty() {
-            return reports;
-        }
-
-        let other_reports = self.ask_each(&others);
-        if other_reports.iter().all(Result::is_ok) {
-            reports.retain(Result::is_ok);
-        }
-        reports.extend(other_reports);
-        reports
+        ask_by_family(addresses, |family| self.ask_each(family))
     }
 
     fn ask_each(&self, addresses: &[SocketAddr]) -> Vec<Result<SurveyReport, String>> {
@@ -188,6 +171,31 @@ impl Survey<'_> {
                 .ok_or_else(malformed_report_error),
         }
     }
+}
+
+/// Calls `ask_each` for the addresses of the first one's family, and if need be for the others.
+///
+/// A name such as `localhost` has both an IPv4 and an IPv6 address, and a node listens on only one
+/// of them. So it is enough that all addresses of one family answer.
+fn ask_by_family(
+    addresses: Vec<SocketAddr>,
+    ask_each: impl Fn(&[SocketAddr]) -> Vec<Result<SurveyReport, String>>,
+) -> Vec<Result<SurveyReport, String>> {
+    let prefers_ipv4 = addresses[0].is_ipv4();
+    let (preferred, others): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|address| address.is_ipv4() == prefers_ipv4);
+
+    let mut reports = ask_each(&preferred);
+    if reports.iter().all(Result::is_ok) || others.is_empty() {
+        return reports;
+    }
+
+    let other_reports = ask_each(&others);
+    if other_reports.iter().all(Result::is_ok) {
+        reports.retain(Result::is_ok);
+    }
+    reports.extend(other_reports);
+    reports
 }
 
 /// Sends one request, and reads its reply.
@@ -291,6 +299,8 @@ fn malformed_report_error() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     const INCARNATION: Incarnation = Incarnation { node_id: 0xC0_FFEE, run_id: 7 };
@@ -298,6 +308,43 @@ mod tests {
     fn report(standing: Standing) -> SurveyReport {
         let address = "192.0.2.1:8080".into();
         SurveyReport { cluster: "shop".into(), incarnation: INCARNATION, address, standing }
+    }
+
+    /// A silent address may be the only one that has the cluster's data.
+    #[test]
+    fn a_name_counts_as_answered_only_if_a_whole_family_of_its_addresses_answers() {
+        const ADDRESSES: [&str; 4] = ["192.0.2.1:1", "[::1]:2", "192.0.2.1:3", "[::1]:4"];
+
+        for count in 1..=ADDRESSES.len() {
+            let addresses: Vec<SocketAddr> =
+                ADDRESSES[..count].iter().map(|address| address.parse().unwrap()).collect();
+
+            // Each bit stands for the address with that port.
+            for silent_ports in 0..1_u32 << count {
+                let answers =
+                    |address: &SocketAddr| silent_ports & (1 << (address.port() - 1)) == 0;
+                let answer_count = Cell::new(0);
+                let reports = ask_by_family(addresses.clone(), |family| {
+                    let mut reports = Vec::new();
+                    for address in family {
+                        if answers(address) {
+                            answer_count.set(answer_count.get() + 1);
+                            reports.push(Ok(report(Standing::Member(7))));
+                        } else {
+                            reports.push(Err("timed out".into()));
+                        }
+                    }
+                    reports
+                });
+
+                let (ipv4, ipv6): (Vec<SocketAddr>, Vec<SocketAddr>) =
+                    addresses.iter().partition(|address| address.is_ipv4());
+                let has_whole_family =
+                    ipv4.iter().all(answers) || (!ipv6.is_empty() && ipv6.iter().all(answers));
+                assert_eq!(reports.iter().all(Result::is_ok), has_whole_family, "{reports:?}");
+                assert_eq!(reports.iter().flatten().count(), answer_count.get(), "{reports:?}");
+            }
+        }
     }
 
     #[test]
