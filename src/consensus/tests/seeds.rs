@@ -1,12 +1,23 @@
 //! What a node reports in a survey, and what it concludes from another node's report.
 
+use std::cell::Cell;
+
 use super::*;
+use crate::base::locks::lock;
 use crate::base::types::ClusterId;
 use crate::command::operation::{Mutation, Operation};
-use crate::consensus::creation::survey::{Standing, SurveyReport};
+use crate::consensus::creation::survey::{Answer, Roster, Standing, SurveyReport};
 use crate::consensus::state_machine::request::AtomicRequest;
+use crate::peers::handshake::accept_hello;
+use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::handshake::verdict::Verdict;
+use crate::peers::members::list::AddressSource;
+use crate::peers::messages::hello::HelloRecipient;
 
 const OTHER_CLUSTER: ClusterId = 77;
+
+/// The id that the node under test had in that cluster, before it lost its data.
+const LOST_ID: NodeId = 9;
 
 fn start_listening() -> Arc<Consensus> {
     let consensus = TestNode::start(&ModelDisk::default()).consensus;
@@ -16,11 +27,15 @@ fn start_listening() -> Arc<Consensus> {
 
 /// Returns the report that `consensus` sends to a member of another cluster.
 fn ask(consensus: &Consensus) -> SurveyReport {
+    ask_as(consensus, Standing::Member(OTHER_CLUSTER))
+}
+
+fn ask_as(consensus: &Consensus, standing: Standing) -> SurveyReport {
     let asker = SurveyReport {
         cluster: consensus.configuration.replication.cluster.clone(),
         incarnation: Incarnation { node_id: 2, run_id: 2 },
         address: "h:2".into(),
-        standing: Standing::Member(OTHER_CLUSTER),
+        standing,
     };
     consensus.answer_survey(&asker).expect("the node answers")
 }
@@ -151,4 +166,157 @@ fn a_node_that_replays_the_log_from_before_it_joined_does_not_say_that_it_was_re
 
     let reason = consensus.reason_not_ready().expect("the node is not ready");
     assert!(reason.contains("is joining the cluster"), "{reason}");
+}
+
+/// On disk, a vote for node 0 means no vote, so a restarted voter could vote twice in one term.
+#[test]
+fn a_leader_admits_no_node_with_the_id_0_or_with_a_refused_hello() {
+    for (node_id, verdict, is_admitted) in [
+        (2, Verdict::Member, true),
+        (0, Verdict::Member, false),
+        (2, Verdict::Misdirected, false),
+        (2, Verdict::PeerRemoved, false),
+        (2, Verdict::ClusterIdMismatch, false),
+    ] {
+        let leader = start_and_empty_again(&ModelDisk::default()).consensus;
+        let hello = Hello { node_id, address: "h:2".into(), is_raft: true, ..Hello::default() };
+
+        let result = leader.peer_handler.clone().apply_verdict(&hello, verdict);
+
+        assert_eq!(result.is_err(), node_id == 0);
+        assert_eq!(
+            leader.driver.members().nodes.contains_key(&node_id),
+            is_admitted,
+            "{verdict:?}"
+        );
+    }
+}
+
+/// Node 2 was empty when it answered at a seed address, and has joined the real cluster since.
+#[test]
+fn a_lone_creator_heeds_the_warning_of_a_node_that_it_has_met() {
+    let consensus = start_listening();
+    consensus.creation.create_alone("h:1").expect("the disk is healthy");
+    let is_durable = true;
+    lock(consensus.links.member_list())
+        .upsert(2, "h:2", is_durable, AddressSource::Firsthand)
+        .expect("the list has room");
+
+    let hello = Hello {
+        cluster: consensus.configuration.replication.cluster.clone(),
+        cluster_id: Some(OTHER_CLUSTER),
+        address: "h:2".into(),
+        recipient: HelloRecipient::Node(LOST_ID),
+        ..hello_from(2)
+    };
+    accept_hello(consensus.peer_handler.clone(), &hello, None, &mut None).expect("it replies");
+
+    assert!(consensus.driver.has_stopped_serving());
+}
+
+#[test]
+fn a_warning_ends_when_a_member_calls_from_the_address_that_gave_it() {
+    let leader = start_and_empty_again(&ModelDisk::default()).consensus;
+    let greet = |node_id, address: &str, verdict| {
+        let recipient = HelloRecipient::Node(LOST_ID);
+        let hello = Hello { address: address.into(), recipient, ..hello_from(node_id) };
+        leader.peer_handler.clone().apply_verdict(&hello, verdict).expect("the node replies");
+    };
+    greet(2, "h:2", Verdict::Member);
+    greet(3, "h:3", Verdict::ClusterIdMismatch);
+
+    greet(2, "h:2", Verdict::Member);
+    assert!(leader.guard.identity_mismatch_reason().is_some());
+
+    greet(2, "h:3", Verdict::Member);
+    assert_eq!(leader.guard.identity_mismatch_reason(), None);
+}
+
+#[test]
+fn a_lone_creator_refuses_the_survey_of_a_cluster_with_another_name() {
+    let consensus = start_listening();
+    consensus.creation.create_alone("h:1").expect("the disk is healthy");
+    let asker = SurveyReport {
+        cluster: "another".into(),
+        incarnation: Incarnation { node_id: 2, run_id: 2 },
+        address: "h:2".into(),
+        standing: Standing::Member(OTHER_CLUSTER),
+    };
+
+    assert!(consensus.answer_survey(&asker).is_err());
+    assert!(!consensus.driver.has_stopped_serving());
+}
+
+#[test]
+fn a_lone_creator_keeps_serving_unless_the_asker_has_the_log_of_another_cluster() {
+    let consensus = start_listening();
+    consensus.creation.create_alone("h:1").expect("the disk is healthy");
+    let own_cluster = consensus.cluster_id().expect("the node has a cluster");
+
+    for standing in [
+        Standing::Empty { expected: Some(3), roster: Roster::new() },
+        Standing::Joining(OTHER_CLUSTER),
+        Standing::Member(own_cluster),
+    ] {
+        ask_as(&consensus, standing.clone());
+
+        assert!(!consensus.driver.has_stopped_serving(), "{standing:?}");
+    }
+}
+
+/// Otherwise two unused creators that list each other would both stop.
+#[test]
+fn a_cluster_that_may_be_a_mistake_warns_no_seed() {
+    for may_be_mistake in [false, true] {
+        let mut configuration = configuration(FsyncPolicy::Always);
+        configuration.replication.seeds = vec!["h:2".into()];
+        let node = TestNode::recover(&ModelDisk::default(), &configuration, INCARNATION).unwrap();
+        node.consensus.prepare_start("h:1").expect("the disk is healthy");
+
+        // A lone creator gives the cluster its own id.
+        let cluster_id = if may_be_mistake { OWN_ID } else { OTHER_CLUSTER };
+        let members = Membership::single_voter(cluster_id, OWN_ID, "h:1");
+        node.consensus.driver.change_replica(|replica| replica.create_cluster(members));
+
+        let has_asked = Cell::new(false);
+        let result = node.consensus.surveyor.survey_once(&mut BTreeMap::new(), &|_, seeds| {
+            has_asked.set(!seeds.is_empty());
+            Vec::new()
+        });
+
+        result.expect("the node has an address");
+        assert_eq!(has_asked.get(), !may_be_mistake);
+    }
+}
+
+/// The only other founder agrees, but this node could not dial it, and so could elect no leader.
+#[test]
+fn a_founder_that_this_node_may_not_talk_to_counts_as_silent() {
+    for (address, is_partitioned, is_created) in
+        [("localhost:2", false, true), ("localhost:2", true, false), ("192.0.2.1:22", false, false)]
+    {
+        let mut configuration = configuration(FsyncPolicy::Always);
+        configuration.replication.seeds = vec!["localhost:2".into()];
+        let node = TestNode::recover(&ModelDisk::default(), &configuration, INCARNATION).unwrap();
+        node.consensus.expect_founders(2);
+        node.consensus.prepare_start("localhost:1").expect("the disk is healthy");
+        if is_partitioned {
+            node.consensus.peer_handler.partition("*").expect("any node can be cut off");
+        }
+
+        let incarnation = Incarnation { node_id: 2, run_id: 2 };
+        let roster = Roster::from([INCARNATION, incarnation]);
+        let report = SurveyReport {
+            cluster: configuration.replication.cluster.clone(),
+            incarnation,
+            address: address.into(),
+            standing: Standing::Empty { expected: Some(2), roster },
+        };
+        let answer = Answer { seed: "localhost:2".into(), report: Ok(report.clone()) };
+        let surveyor = &node.consensus.surveyor;
+        surveyor.survey_once(&mut BTreeMap::new(), &|_, _| vec![answer.clone()]).expect("listens");
+
+        assert_eq!(node.consensus.cluster_id().is_some(), is_created, "{address}");
+        assert_eq!(surveyor.answer(&report).is_err(), is_partitioned);
+    }
 }
