@@ -48,15 +48,18 @@ pub fn free_ports_in(range: Range<u16>, count: u16) -> u16 {
 
     // Each test process starts at a different offset, so two rarely try the same port at once.
     let process_offset = std::process::id().wrapping_mul(101);
-    let candidate_count = u32::from(range.end - range.start - count);
+
+    // This must not depend on `count`, or requests of different sizes could get the same port.
+    let range_len = u32::from(range.end - range.start);
 
     poll("a port is free", || {
         // Get past a block of another process without a pause after each of its ports.
         for _ in 0..BLOCK_LEN {
             let ports_tried = PORTS_TRIED.fetch_add(count.into(), Ordering::Relaxed);
-            let offset = process_offset.wrapping_add(ports_tried) % candidate_count;
+            let offset = process_offset.wrapping_add(ports_tried) % range_len;
             let first = range.start + offset as u16;
-            if (first..first + count).all(|port| reserve_block(port) && is_free(port)) {
+            let fits = first + count <= range.end;
+            if fits && (first..first + count).all(|port| reserve_block(port) && is_free(port)) {
                 return Some(first);
             }
         }
