@@ -307,7 +307,9 @@ impl LinkProtocol for EventualLinkProtocol {
         }
         self.link.on_disconnect();
 
-        // The next connection must poll before its first round, however recent the last poll was.
+        // The next connection must poll before its first round, however recent the last poll was,
+        // and even if that poll got no reply.
+        self.pending_poll = None;
         self.next_poll_ms = 0;
 
         self.publish_connection_change();
