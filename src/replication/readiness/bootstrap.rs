@@ -158,11 +158,14 @@ impl Bootstrap {
             late_copy.on_seeds_given_up();
         }
 
+        let started_with_keys = store.size().keys > 0;
+        let syncs = InitialSyncs::new(started_with_keys);
+
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),
             is_catching_up: AtomicBool::new(false),
             started_empty_with_seeds: saved.needs_bootstrap && !seeds.is_empty(),
-            sources: Mutex::new(Sources { syncs: InitialSyncs::default(), late_copy }),
+            sources: Mutex::new(Sources { syncs, late_copy }),
             store,
             cluster,
             skew_guard,
@@ -523,7 +526,7 @@ fn pending_seeds(members: &MemberList) -> Vec<&str> {
 
 /// Returns whether some member, connected or not, may have data and has not completed a sync.
 fn has_unsynced_source(members: &MemberList, syncs: &InitialSyncs) -> bool {
-    let cluster_looks_empty = syncs.completed().any(|sync| !sync.has_data);
+    let cluster_looks_empty = syncs.cluster_looks_empty();
 
     for (link_id, entry) in &members.by_link {
         // Seeds and probes are left to `has_pending_seed`.
@@ -532,7 +535,7 @@ fn has_unsynced_source(members: &MemberList, syncs: &InitialSyncs) -> bool {
             continue;
         }
 
-        // If one member had no data, assume the same of those that this node has never reached.
+        // If one member had no data, assume the same of those that this process has not reached.
         // Otherwise one offline member would keep new nodes from joining an empty cluster.
         if cluster_looks_empty && !member.has_responded {
             continue;

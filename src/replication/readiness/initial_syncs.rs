@@ -37,12 +37,19 @@ struct InitialSync {
 }
 
 /// The initial syncs of all peers, by the link that leads to each.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct InitialSyncs {
     by_link: BTreeMap<LinkId, InitialSync>,
+    /// Whether this node had keys when it started. They may be a part of a sync that a restart has
+    /// interrupted.
+    started_with_keys: bool,
 }
 
 impl InitialSyncs {
+    pub(super) fn new(started_with_keys: bool) -> Self {
+        InitialSyncs { by_link: BTreeMap::new(), started_with_keys }
+    }
+
     /// Starts waiting for a sync from the incarnation `run_id`, or stops waiting if it is `None`.
     pub(super) fn set_awaited(&mut self, link_id: LinkId, run_id: Option<RunId>) {
         self.by_link.entry(link_id).or_default().awaited_run = run_id;
@@ -91,5 +98,11 @@ impl InitialSyncs {
     /// Returns whether a peer that has data has sent all of it.
     pub(super) fn has_full_copy(&self) -> bool {
         self.completed().any(|sync| sync.has_data)
+    }
+
+    /// Returns whether a peer has completed a sync without data, and this node has no keys from
+    /// before its start that would show that other members have some.
+    pub(super) fn cluster_looks_empty(&self) -> bool {
+        !self.started_with_keys && self.completed().any(|sync| !sync.has_data)
     }
 }
