@@ -14,7 +14,9 @@ use crate::config::{FsyncPolicy, Settings};
 use crate::durability::Durability;
 use crate::durability::tests::disk_model::ModelDisk;
 use crate::durability::tests::{configuration, recover_store};
+use crate::durability::write_ahead_log::WriteAheadLog;
 use crate::node::peer_requests::PeerSession;
+use crate::node::transaction::Watched;
 use crate::node::{ConnectionState, Node};
 use crate::peers::messages::requests::PeerRequest;
 use crate::protocol::resp::Parser;
@@ -35,6 +37,7 @@ pub struct DurableNode {
     /// The node's manager and clock.
     pub replication: TestNode,
     pub disk: ModelDisk,
+    pub log: Arc<WriteAheadLog>,
 }
 
 impl DurableNode {
@@ -50,8 +53,8 @@ impl DurableNode {
         let durability = Arc::new(Durability::on_model_disk(&disk, &configuration, &store));
 
         let threads = ThreadGroup::default();
-        let log = Some(Arc::clone(&durability.log));
-        let system = SystemHost::new(&configuration, threads.clone(), log);
+        let log = Arc::clone(&durability.log);
+        let system = SystemHost::new(&configuration, threads.clone(), Some(Arc::clone(&log)));
         let storage = Some(membership_storage(&durability));
         let replication = TestNode::assemble(configuration.clone(), &store, storage, Some(system));
 
@@ -61,7 +64,7 @@ impl DurableNode {
         let node =
             Node::from_parts(configuration, settings, OWN, store, Some(durability), replicator);
         node.serving.open();
-        DurableNode { node, replication, disk }
+        DurableNode { node, replication, disk, log }
     }
 
     /// Accepts a new connection from [`PEER`], and its handshake.
@@ -100,14 +103,15 @@ impl DurableNode {
         self.execute(command, &mut ConnectionState::default()).expect("the command succeeds");
     }
 
+    /// Executes one command, or a transaction in the form `MULTI SET a 1; DEL b`.
     fn execute(&self, command: &str, state: &mut ConnectionState) -> Result<()> {
-        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let bytes = encode_request(&args);
-        let parser = self.parse(&bytes);
-        let ParsedCommand::Data(command) = ParsedCommand::parse(parser.args(&bytes))? else {
-            panic!("{command} is not a data command");
-        };
+        if let Some(commands) = command.strip_prefix("MULTI ") {
+            return self.execute_transaction(commands, state);
+        }
 
+        let bytes = encode_command(command);
+        let parser = self.parse(&bytes);
+        let command = data_command(&parser, &bytes)?;
         match command {
             DataCommand::Get { key } => self.node.get(key, state, |_| ()),
             DataCommand::Single(operation) => self.node.execute(&operation, state).map(drop),
@@ -117,6 +121,18 @@ impl DurableNode {
                 self.node.execute_many(&mutations, wants_results, state).map(drop)
             }
         }
+    }
+
+    fn execute_transaction(&self, commands: &str, state: &mut ConnectionState) -> Result<()> {
+        let requests: Vec<Vec<u8>> = commands.split("; ").map(encode_command).collect();
+        let parsers: Vec<Parser> = requests.iter().map(|bytes| self.parse(bytes)).collect();
+
+        let mut mutations = Vec::new();
+        for (parser, bytes) in parsers.iter().zip(&requests) {
+            let (of_command, _combiner) = data_command(parser, bytes)?.into_mutations();
+            mutations.extend(of_command);
+        }
+        self.node.execute_watched(&Watched::default(), &mutations, state).map(drop)
     }
 
     fn parse(&self, request: &[u8]) -> Parser {
@@ -135,6 +151,18 @@ impl DurableNode {
             let disk = self.disk.after_power_loss(&mut Random(seed));
             has_value(&recover_store(&disk), key)
         })
+    }
+}
+
+fn encode_command(command: &str) -> Vec<u8> {
+    let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+    encode_request(&args)
+}
+
+fn data_command<'a>(parser: &'a Parser, request: &'a [u8]) -> Result<DataCommand<'a>> {
+    match ParsedCommand::parse(parser.args(request))? {
+        ParsedCommand::Data(command) => Ok(command),
+        _ => panic!("{} is not a data command", request.escape_ascii()),
     }
 }
 
