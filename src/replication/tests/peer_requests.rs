@@ -1,12 +1,17 @@
 //! What a node's reply to a peer promises. The simulation assumes these rules, because it has no
 //! log, and dispatches the requests itself.
 
+use std::sync::Arc;
+
 use super::durable_node::{DurableNode, PEER};
 use super::{START_MS, TestNode, durable_hello_from};
 use crate::base::types::timestamp_from_millis;
 use crate::config::FsyncPolicy;
 use crate::durability::tests::disk_model::Faults;
+use crate::node::peer_requests::PeerSession;
 use crate::peers::anti_entropy::version_list::BucketCursor;
+use crate::peers::handshake::accept_hello;
+use crate::peers::link::inbound::tests::NoSocket;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::replication::changes::ChangeOffset;
 use crate::store::digest::{bucket_of, key_hash, shard_of};
@@ -177,6 +182,33 @@ fn a_full_disk_acknowledges_no_batch_whose_values_it_has_left_out() {
     assert!(!node.has_value("k"));
 }
 
+/// The peer sends a full disk only deletes, so the end of its round does not mean a full copy.
+#[test]
+fn a_round_on_a_full_disk_does_not_end_a_bootstrap() {
+    let node = DurableNode::new(FsyncPolicy::Always);
+    let manager = &node.replication.manager;
+    let hello = durable_hello_from(PEER);
+    let socket = Arc::new(NoSocket);
+    let shake_hands = || {
+        let mut connection = None;
+        accept_hello(manager.clone(), &hello, Some(socket.clone()), &mut connection).unwrap();
+        PeerSession::after_handshake(connection.expect("the handshake succeeds"))
+    };
+    let session = &mut shake_hands();
+    node.serve_peer(session, batch_with_value("k")).unwrap();
+    node.disk.set_faults(Faults { free_bytes: Some(0), ..Faults::default() });
+    node.serve_client("SET filler v").expect_err("the disk is full");
+
+    node.serve_peer(session, POLL).expect_err("the disk is full");
+
+    // A sender ends each round with a new handshake.
+    let _after_round = shake_hands();
+    assert!(manager.bootstrap.is_needed());
+
+    let _after_round_without_refusal = shake_hands();
+    assert!(!manager.bootstrap.is_needed());
+}
+
 /// The peer has dropped tombstones with an agreement of which this directory knows nothing.
 #[test]
 fn a_node_that_finds_itself_a_stale_copy_accepts_no_writes() {
@@ -187,7 +219,7 @@ fn a_node_that_finds_itself_a_stale_copy_accepts_no_writes() {
 
     node.serve_peer(session, poll).expect_err("the directory is a stale copy");
 
-    for command in ["SET k v", "MSET a 1 b 1"] {
+    for command in ["SET k v", "MSET a 1 b 1", "MULTI SET a 1; SET b 1"] {
         let error = node.serve_client(command).expect_err(command);
         assert!(error.to_string().contains("old copy"), "{command}: {error}");
     }

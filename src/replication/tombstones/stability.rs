@@ -340,4 +340,26 @@ mod tests {
         assert_eq!(stability.gc_horizon_shared_with(PEER), 30);
         assert_eq!(stability.gc_horizon_shared_with(STRANGER), 0);
     }
+
+    /// The peer may have lost writes in its restart, although the members are the same.
+    #[test]
+    fn nothing_that_was_known_before_a_peers_restart_counts_after_it() {
+        let own = Incarnation { node_id: 1, run_id: 1 };
+        let [before, after] = [2, 3].map(|run_id| {
+            let peer = Incarnation { node_id: PEER, run_id };
+            View::new(vec![own, peer], BTreeMap::from([(LINK, PEER)]))
+        });
+        let mut stability = Stability::default();
+        stability.install_view(Some(&before), 100);
+        stability.advance_replicated(50);
+        let report =
+            StabilityReport { view_id: before.id, replicated_watermark: 50, stable_watermark: 50 };
+        stability.record_report(LINK, stability.begin_poll(), report);
+        let old_poll = stability.begin_poll();
+
+        assert!(stability.install_view(Some(&after), 200));
+        stability.record_report(LINK, old_poll, StabilityReport { view_id: after.id, ..report });
+
+        assert_eq!(stability.report(), StabilityReport { view_id: after.id, ..Default::default() });
+    }
 }
