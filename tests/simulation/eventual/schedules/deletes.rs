@@ -78,7 +78,10 @@ pub fn tombstones_are_kept_only_while_a_member_is_offline(cluster: &mut Cluster)
     cluster.run_for(1_000, 50);
     cluster.partition(A, &[C]);
     cluster.delete(B, KEY);
-    cluster.run_for(1_000_000, 100);
+
+    // Both times exceed the grace period, and the time after which a node counts as alone.
+    let offline_ms = if cfg!(debug_assertions) { 150_000 } else { 1_000_000 };
+    cluster.run_for(offline_ms, 100);
     for node in &cluster.nodes {
         assert_eq!(node.store.size().tombstones, 1);
     }

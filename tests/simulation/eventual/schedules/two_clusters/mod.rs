@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore::command::operation;
 use kvstore::peers::handshake::handler::PeerHandler;
+use kvstore::store::record::Entry;
 
 use super::StorageMix;
 use crate::eventual::clients::Key;
@@ -167,7 +168,11 @@ impl<'a> World<'a> {
             let log = &mut disk.dropped_tombstones;
 
             for (key, write) in &self.expected {
-                if write.operation != Operation::Delete {
+                let mut tombstone = Vec::new();
+                if write.operation == Operation::Delete {
+                    node.store.copy_record(key.as_bytes(), &mut tombstone, Entry::is_tombstone);
+                }
+                if tombstone.is_empty() {
                     continue;
                 }
 
@@ -175,7 +180,7 @@ impl<'a> World<'a> {
                 // tombstone is missing as if the log had been compacted.
                 let is_saved = log.windows(key.len()).any(|bytes| bytes == key.as_bytes());
                 if !is_saved {
-                    node.store.copy_record(key.as_bytes(), log, |entry| entry.is_tombstone());
+                    log.append(&mut tombstone);
                 }
             }
         }
