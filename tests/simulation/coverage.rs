@@ -3,6 +3,8 @@
 //! "No delete is undone after a tombstone is dropped" holds trivially if no run ever drops a
 //! tombstone, and a small change to a timeout could cause that without anyone noticing. So the
 //! simulations count such events, and a test with many seeds fails if one of them never occurs.
+//! The groups `JOINING` and `OUTAGES` have schedules that aim at their events, so even the few
+//! seeds of a debug build must reach those.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +30,9 @@ events! {
         LargeRecordSent, VersionListPaginated, WaitConfirmed;
     EXPIRY_UPDATES: ValueMissing, BatchRefused;
     TWO_CLUSTERS: DirectoryCopied;
+    JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
+        CrashAfterFirstBatch;
+    OUTAGES: CatchUpAwaited, EqualTimestampsCompared;
 
     RAFT: ClusterFounded, MessageBlocked, Partition, Killed, PowerLost, UnsyncedRecordsLost, Paused,
         DiskSpeedChanged, DiskFailed, DiskRecovered, Compacted, TransferStarted, TransferMerged,

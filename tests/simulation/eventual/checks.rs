@@ -10,8 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore::peers::handshake::handler::PeerHandler;
 use kvstore::peers::identity::LinkId;
+use kvstore::peers::messages::hello::Hello;
 use kvstore::replication::changes::ChangeOffset;
+use kvstore::store::KeyValueStore;
+use kvstore::store::expiry_update::decode_log;
+use kvstore::store::record::Record;
 use kvstore::store::version::Version;
 
 use super::clients::{KEYS, Key, Value};
@@ -45,6 +50,7 @@ impl Cluster {
         self.expect_expired_values_to_be_deleted();
         self.check_pending_waits();
         self.check_no_value_is_resurrected();
+        self.check_ready_nodes_have_data();
     }
 
     /// Checks each peer that has begun to count for a `WAIT` since the last tick.
@@ -112,6 +118,39 @@ impl Cluster {
                 }
             }
         }
+    }
+}
+
+/// Checks that `store` has each record of a batch that it is about to acknowledge, or a newer one.
+/// The reply lists `missing_values`, so those are not acknowledged.
+pub fn check_batch_is_stored(store: &KeyValueStore, batch: &[u8], missing_values: &[Vec<u8>]) {
+    for update in decode_log(batch).flatten() {
+        let Record { key, version, .. } = update.record;
+        let is_stored = store.version(key) >= Some(version);
+        let is_reported = missing_values.iter().any(|missing| missing == key);
+        assert!(is_stored || is_reported, "{} {version:?} is not stored", key.escape_ascii());
+    }
+}
+
+/// Checks that a restart right after a handshake would find the members and bans that it brought.
+pub fn check_members_are_saved(node: &Node) {
+    let Some(disk) = &node.machine.disk else { return };
+    let members = node.manager.member_list().lock().expect("the lock is not poisoned").to_saved();
+    let saved = &disk.lock_membership().list;
+
+    assert_eq!(saved.bans, members.bans, "{} has not saved its bans", node.id());
+    for member in &members.members {
+        let is_saved = saved.members.iter().any(|saved| saved.id == member.id);
+        assert!(is_saved, "{} has not saved {member:?}", node.id());
+    }
+}
+
+/// Checks that a node's next write will win over all that the sender of `hello` has seen.
+pub fn check_clock_has_caught_up(node: &Node, hello: &Hello) {
+    if let Ok(own) = node.manager.hello_template()
+        && !node.may_refuse(hello.high_watermark)
+    {
+        assert!(own.high_watermark >= hello.high_watermark, "{} ignores a clock", node.id());
     }
 }
 

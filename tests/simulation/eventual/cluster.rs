@@ -6,12 +6,14 @@
 //! delays of messages, the lengths of steps, and the faults.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::ops::Range;
 
 use kvstore::peers::identity::LinkId;
 use kvstore::types::NodeId;
 
 use super::Bug;
+use super::awaited_data::AwaitedData;
 use super::checks::PendingWait;
 use super::clients::{KEYS, Key};
 use super::history::History;
@@ -94,7 +96,15 @@ impl Cluster {
         self.net.count_if(Event::NodeWithoutSeeds, machine.seed_addresses.is_empty());
 
         let run_id = self.net.next_id();
-        let node = Node::start(machine, records, run_id, self.net.now_ms);
+        let mut node = Node::start(machine, records, run_id, self.net.now_ms);
+        if let Some(previous) = self.nodes.get_mut(index)
+            && previous.id() == node.id()
+        {
+            node.awaited = mem::take(&mut previous.awaited).after_restart(&node.store);
+        } else if node.needs_first_copy() {
+            node.awaited = AwaitedData::new(&node.machine.seed_addresses, self.net.now_ms);
+        }
+
         if index < self.nodes.len() {
             self.nodes[index] = node;
         } else {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kvstore::store::KeyValueStore;
 
+use super::awaited_data::AwaitedData;
 use super::clients::KEYS;
 use super::cluster::Cluster;
 use super::machine::{Disk, load_store};
@@ -139,6 +140,7 @@ impl Cluster {
     pub fn restore(&mut self, index: NodeIndex, backup: Disk) {
         let node = &mut self.nodes[index];
         node.store = Arc::new(load_store(&backup.synced_records));
+        node.awaited = AwaitedData::default();
 
         let disk = node.machine.disk.as_mut().expect("the node is durable");
         disk.membership = backup.membership;
@@ -157,6 +159,7 @@ impl Cluster {
         }
         self.net.trace(format_args!("node {index} is replaced"));
         self.net.count(Event::NodeReplaced);
+        self.history.has_lost_member = true;
 
         let mut machine = node.machine.clone();
         self.replaced_ids.push(machine.node_id);
@@ -175,6 +178,7 @@ impl Cluster {
         }
         self.net.trace(format_args!("node {executor} forgets {target}"));
         self.net.count(Event::NodeForgotten);
+        self.history.has_lost_member = true;
 
         // An in-memory node restarts with a new id, to which the ban does not apply.
         self.excuse_lost_writes(target, &KeyValueStore::new());

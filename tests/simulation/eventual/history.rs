@@ -35,6 +35,9 @@ pub struct History {
     pub dropped: HashMap<Key, DroppedTombstone>,
     /// The successful handshakes, as pairs `(acceptor, dialer)`.
     pub handshakes: BTreeSet<(NodeId, NodeId)>,
+    /// Whether an operator has forgotten or replaced a node. Its address may then no longer count
+    /// as a seed.
+    pub has_lost_member: bool,
 }
 
 pub struct AcknowledgedWrite {

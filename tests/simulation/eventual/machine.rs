@@ -20,6 +20,8 @@ use crate::network::NodeIndex;
 
 const FSYNC_INTERVAL_MS: u64 = 1_000;
 
+const DEFAULT_CLOCK_SKEW_MS: u64 = 60_000;
+
 /// The number of a network address. It equals the node's index, unless a schedule moves the node.
 pub type Address = usize;
 
@@ -45,6 +47,8 @@ pub struct Machine {
     pub skew_ms: i64,
     /// The furthest that the wall clock has ever been ahead.
     pub max_ahead_ms: u64,
+    /// `--max-clock-skew`.
+    pub clock_skew_max_ms: u64,
 }
 
 /// A data directory, or a backup of one.
@@ -132,6 +136,7 @@ impl Cluster {
             is_forgotten: false,
             skew_ms: 0,
             max_ahead_ms: 0,
+            clock_skew_max_ms: DEFAULT_CLOCK_SKEW_MS,
         }
     }
 

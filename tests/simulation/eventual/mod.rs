@@ -11,8 +11,12 @@
 //! - An idle cluster sends no records, even while its clocks are wrong.
 //! - New writes reach all nodes within seconds, even if the change queues overflow.
 //!
-//! Two more properties must hold at every moment: a peer that counts for `WAIT` has the write, and
-//! no value comes back after its tombstone was dropped.
+//! Other properties must hold at every moment, above all these:
+//!
+//! - A node that acknowledges a batch has its records.
+//! - A peer that counts for `WAIT` has the write.
+//! - No value comes back after its tombstone was dropped.
+//! - A node that reports ready has the data that the manual promises ([`awaited_data`]).
 //!
 //! # What is real
 //!
@@ -32,7 +36,7 @@
 //! Writes and merges run the server's own code. But [`inbound`] repeats the dispatch of requests in
 //! `src/node/peer_requests.rs`, and must be kept in step with it. That dispatch, the wire format of
 //! requests and the real write-ahead log are not tested here, and neither are races between
-//! threads.
+//! threads. `src/replication/tests/random_requests.rs` tests the dispatch and the log, on one node.
 //!
 //! # How a run is judged
 //!
@@ -44,6 +48,7 @@
 //!
 //! **Read first:** `scripts/README.md`, [`schedules::random`], then [`cluster::Cluster::tick`].
 
+mod awaited_data;
 mod checks;
 mod clients;
 mod cluster;
@@ -62,11 +67,15 @@ use std::collections::BTreeSet;
 
 use kvstore::store::digest::{bucket_of, key_hash, shard_of};
 
-use crate::coverage::{Coverage, EVENTUAL, EXPIRY_UPDATES, NETWORK, TWO_CLUSTERS};
+use crate::coverage::{
+    Coverage, EVENTUAL, EXPIRY_UPDATES, JOINING, NETWORK, OUTAGES, TWO_CLUSTERS,
+};
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
 use cluster::Cluster;
-use schedules::{clocks, deletes, late_copy, membership, random, readiness, two_clusters};
+use schedules::{
+    clocks, deletes, joining, late_copy, membership, outages, random, readiness, two_clusters,
+};
 
 fn simulate_random_faults(seed: Seed) -> Coverage {
     Cluster::simulate(random::writes_and_faults, seed, Bug::None)
@@ -111,6 +120,22 @@ fn expiry_updates_of_long_values_reach_every_node() {
     let seed_count = first_seeds(2, 300).end;
     let coverage = assert_seeds_pass(100..100 + seed_count, &simulate);
     coverage.assert_covers(EXPIRY_UPDATES, 100);
+}
+
+/// Even the few seeds of a debug build must reach the rare states.
+#[test]
+fn no_joining_node_is_ready_without_its_data() {
+    let simulate = |seed| Cluster::simulate(joining::nodes_join_through_faults, seed, Bug::None);
+    let seeds = first_seeds(30, 3_000);
+    assert_seeds_pass(seeds.clone(), &simulate).assert_covers(JOINING, seeds.end);
+}
+
+#[test]
+fn nodes_converge_after_each_outage() {
+    let schedule = outages::nodes_converge_after_each_outage;
+    let simulate = |seed| Cluster::simulate(schedule, seed, Bug::None);
+    let seeds = first_seeds(8, 1_000);
+    assert_seeds_pass(seeds.clone(), &simulate).assert_covers(OUTAGES, seeds.end);
 }
 
 #[test]
@@ -162,7 +187,7 @@ schedules! {
     readiness::a_node_that_finds_its_seed_late_is_unready_until_synced: 3, 200;
     readiness::nodes_stay_ready_while_a_late_node_bootstraps: 1, 1;
     readiness::a_node_syncs_its_peers_soon_after_its_bootstrap: 1, 20;
-    readiness::two_new_nodes_wait_for_the_node_with_the_data: 4, 200;
+    readiness::two_new_nodes_wait_for_the_node_with_the_data: 2, 200;
     readiness::a_local_write_does_not_end_a_bootstrap: 2, 20;
     readiness::nodes_become_ready_under_constant_writes: 1, 4;
     readiness::a_node_does_not_wait_for_peers_that_cannot_dial_it: 2, 2;

@@ -18,6 +18,8 @@ use kvstore::store::digest::{key_hash, shard_of};
 use kvstore::types::RunId;
 
 use super::Bug;
+use super::awaited_data::announces_bootstrap;
+use super::checks::{check_clock_has_caught_up, check_members_are_saved};
 use super::clients::{KEYS, LARGE_RECORD_BYTES};
 use super::cluster::Cluster;
 use super::inbound::Inbound;
@@ -43,6 +45,8 @@ pub struct Link {
 struct Outbound {
     connection: Connection,
     last_exchange: ExchangeNumber,
+    /// Whether the link has sent `PEER STABLE` on this connection.
+    has_polled: bool,
     /// The last exchange, until its replies arrive. A link has at most one in flight.
     pending: Option<PendingExchange>,
 }
@@ -137,7 +141,7 @@ impl Cluster {
 
         let connection = Connection { id, from, link_id, to };
         self.nodes[to].inbound.insert(id, Inbound::new(connection, self.net.now_ms));
-        Some(Outbound { connection, last_exchange: 0, pending: None })
+        Some(Outbound { connection, last_exchange: 0, has_polled: false, pending: None })
     }
 
     pub fn can_dial(&self, from: NodeIndex, to: NodeIndex) -> bool {
@@ -149,6 +153,13 @@ impl Cluster {
         let deadline_ms = self.net.now_ms + REPLY_TIMEOUT_MS;
         outbound.pending = Some(PendingExchange { requests: requests.clone(), deadline_ms });
         outbound.last_exchange += 1;
+
+        // The poll is what exposes a stale copy, so it must come before any record.
+        match requests[0] {
+            PeerRequest::Stable { .. } => outbound.has_polled = true,
+            PeerRequest::Merge(_) => assert!(outbound.has_polled, "a batch precedes the poll"),
+            _ => {}
+        }
 
         if self.bug == Bug::AllRunIdsAreEqual
             && let PeerRequest::Hello(hello) = &mut requests[0]
@@ -202,7 +213,21 @@ impl Cluster {
             {
                 self.hide_difference_in_one_shard(index, digests);
             }
+
+            let hello = match replies.as_slice() {
+                [PeerReply::Hello(hello)] => Some(hello.clone()),
+                _ => None,
+            };
+            let was_bootstrapping = hello.is_some() && announces_bootstrap(&self.nodes[index]);
             link.dialer.handle_replies(self.uptime_ms(index), &requests, replies);
+
+            if let Some(hello) = hello {
+                check_members_are_saved(&self.nodes[index]);
+                if link.dialer.is_active() {
+                    check_clock_has_caught_up(&self.nodes[index], &hello);
+                    self.observe_hello_reply(connection, &hello, was_bootstrapping);
+                }
+            }
         }
 
         self.put_link_back(index, link);

@@ -185,6 +185,7 @@ impl World<'_> {
         }
         self.cluster.net.trace(format_args!("node {executor} forgets {target}"));
         self.cluster.net.count(Event::NodeForgotten);
+        self.cluster.history.has_lost_member = true;
 
         let is_up = self.node(target).is_up;
         if !is_up {
