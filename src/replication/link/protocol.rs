@@ -35,8 +35,8 @@ use crate::replication::tombstones::stability::{StabilityPoll, StabilityReport};
 /// The shortest time between two `PEER STABLE` polls on one connection.
 const STABILITY_POLL_MS: u64 = 500;
 
-/// The time until the next round if the peer may be waiting for this node's sync: while both nodes
-/// are bootstrapping, and once more when this one has finished.
+/// The time between two rounds while both nodes are bootstrapping. Either may get data at any
+/// moment, and the other is waiting for it.
 const BOOTSTRAP_ROUND_INTERVAL_MS: u64 = 1_000;
 
 /// How long the link pauses after a refusal. An immediate retry would only be refused again.
@@ -139,10 +139,18 @@ impl EventualLinkProtocol {
 
         // The peer does not count the rounds of a bootstrapping node as a sync. It may be unready
         // until it gets one that counts, so that round skips the usual pause.
-        if self.owes_initial_sync && !self.manager.bootstrap.is_needed() {
+        if self.is_initial_sync_due() {
             self.owes_initial_sync = false;
-            self.link.schedule_round(now_ms + BOOTSTRAP_ROUND_INTERVAL_MS);
+            self.link.schedule_round(now_ms);
         }
+    }
+
+    /// Returns whether this node has finished its bootstrap, and still owes the peer a round.
+    ///
+    /// That round must directly follow the first HELLO that no longer says "bootstrapping". The
+    /// peer takes the HELLO after that one for the end of a sync, even if no round ran in between.
+    fn is_initial_sync_due(&self) -> bool {
+        self.owes_initial_sync && !self.manager.bootstrap.is_needed()
     }
 
     /// Returns a `PEER STABLE` request if one is due.
@@ -232,6 +240,12 @@ impl LinkProtocol for EventualLinkProtocol {
     fn on_handshake(&mut self, now_ms: u64, hello: &Hello) {
         self.unchecked_timestamp = Some(hello.high_watermark);
         self.peer_is_bootstrapping = hello.is_bootstrapping;
+
+        // The bootstrap may have ended after the link's last step, but before its HELLO was built.
+        if self.is_initial_sync_due() {
+            self.link.schedule_round(now_ms);
+        }
+
         let is_new_incarnation = self.link.on_handshake(now_ms, hello);
         if is_new_incarnation {
             self.uncompared_run = Some(hello.run_id);

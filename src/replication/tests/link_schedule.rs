@@ -85,6 +85,45 @@ fn a_link_repeats_a_round_that_did_not_start_after_the_view_changed() {
     assert_eq!(starts, [0, 1_000, 6_000]);
 }
 
+/// The peer takes the next HELLO for the end of a sync. Without a round before it, the peer would
+/// be ready without the records that this node got during its last round.
+#[test]
+fn a_round_follows_the_first_hello_after_a_bootstrap_whenever_that_ends() {
+    for last_step in 0..20 {
+        let node = TestNode::on_full_disk();
+        let bootstrap = &node.manager.bootstrap;
+        let hello = durable_hello_from(3);
+        node.receive_hello(&hello);
+        bootstrap.set_needed(true);
+        let mut protocol = node.protocol_for(3);
+
+        let mut now_ms = 0;
+        let mut has_announced_end = false;
+        for step_number in 0.. {
+            let step = protocol.next(now_ms).expect("a step");
+            if step_number == last_step {
+                bootstrap.set_needed(false);
+            }
+
+            match step {
+                Some(Step::Wait { until_ms }) => now_ms = until_ms,
+                Some(Step::Send(requests)) => {
+                    if has_announced_end && matches!(requests[0], PeerRequest::ShardDigests) {
+                        break;
+                    }
+                    let reply = reply_to(&requests[0], OTHER_DIGEST);
+                    protocol.handle_replies(now_ms, &requests, vec![reply]).expect("a valid reply");
+                }
+                _ => {
+                    assert!(!has_announced_end, "no round after a bootstrap of {last_step} steps");
+                    has_announced_end = !bootstrap.is_needed();
+                    protocol.on_handshake(now_ms, &hello);
+                }
+            }
+        }
+    }
+}
+
 /// Drives a link, and returns the times at which its first three anti-entropy rounds start.
 /// `before_step` is called with the current time before each step of the link.
 fn round_start_times(
