@@ -1,13 +1,17 @@
 //! What a linearizable read waits for (the ReadIndex and apply rules), on the leader and on a
 //! follower.
 
-use super::clients::{finish, prepare_linearizable_read, start_follower_read, write};
+use super::clients::{
+    finish, prepare_linearizable_read, serve_clients, start_follower_read, write,
+};
 use super::links::{
     FOLLOWER_TERM, TestLink, commit_all, depose, elect, elected_leader, follower_of_node_2,
 };
 use super::*;
+use crate::command::operation::CurrentValue;
 use crate::command::operation::{Mutation, Operation, ResultKind};
 use crate::consensus::state_machine::request::AtomicRequest;
+use crate::node::ConnectionState;
 use crate::raft::{ReadRound, Replica};
 
 /// The only entry of a new follower.
@@ -286,4 +290,20 @@ fn an_entry_counts_as_applied_only_once_it_is_in_the_store() {
         wait_for("the first record", || applier.store().version(b"first"));
         assert!(node.consensus.driver.has_entries_to_apply());
     });
+}
+
+/// Otherwise the reply could show half of a transaction.
+#[test]
+fn no_entry_is_applied_while_mget_reads_its_keys() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let node = serve_clients(&leader);
+
+    let mut was_paused = Vec::new();
+    let mut visit = |_, _: Option<CurrentValue>| {
+        was_paused.push(leader.consensus.applier.is_locked());
+        Ok(())
+    };
+    node.get_many(&[b"a", b"b"], &mut ConnectionState::default(), &mut visit).expect("a leader");
+
+    assert_eq!(was_paused, [true, true]);
 }
