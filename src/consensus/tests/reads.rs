@@ -8,8 +8,7 @@ use super::links::{
     FOLLOWER_TERM, TestLink, commit_all, depose, elect, elected_leader, follower_of_node_2,
 };
 use super::*;
-use crate::command::operation::CurrentValue;
-use crate::command::operation::{Mutation, Operation, ResultKind};
+use crate::command::operation::{CurrentValue, Mutation, Operation, ResultKind};
 use crate::consensus::state_machine::request::AtomicRequest;
 use crate::node::ConnectionState;
 use crate::raft::{ReadRound, Replica};
