@@ -83,8 +83,8 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo, target: Index) -> Re
 
     let reason = if log.has_diverged {
         format!(
-            "because the log diverged before this node learned whether they are committed. To \
-             include them, stop this node, {force_new_cluster}. It is then a cluster of its own, \
+            "because the log diverged before this node learned what is committed. To \
+             export the whole log, stop this node, {force_new_cluster}. It is then a cluster of its own, \
              so keep clients away from it"
         )
     } else if log.entries_missing > 0 {
@@ -96,8 +96,9 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo, target: Index) -> Re
             .to_string()
     } else {
         format!(
-            "because only a leader knows whether they are committed. Start the other nodes, and \
-             export again. If those nodes are lost for good, stop this one, {force_new_cluster}"
+            "because only a leader knows what is committed. Start or reconnect the other nodes, \
+             and export again. If they are lost for good, and not just cut off from this node, \
+             stop it, {force_new_cluster}"
         )
     };
     Ok(reason)
