@@ -201,7 +201,8 @@ impl PeerRequest {
                 PeerRequest::Forward { wants_read: wants_read == 1, proposals }
             }
             (b"REMOVE", 1) => {
-                let [node_id] = parse_numbers(fields)?;
+                // An operator may guess this name for `PEER FORGET`, and pass an address.
+                let [node_id] = parse_numbers(fields).map_err(|_| no_such_subcommand(args))?;
                 PeerRequest::Remove { node_id }
             }
             _ => return Err(no_such_subcommand(args)),

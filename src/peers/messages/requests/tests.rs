@@ -195,3 +195,10 @@ fn a_stability_report_with_other_fields_is_ignored() {
     let reply = decode_reply("PEER STABLE 0 0", "*3\r\n:1\r\n:4\r\n:3\r\n");
     assert_eq!(reply.expect("not an error"), PeerReply::Stable(None));
 }
+
+#[test]
+fn removing_an_address_points_to_peer_forget() {
+    let error = parse("PEER REMOVE localhost:9001").expect_err("only nodes send REMOVE");
+
+    assert!(error.to_string().contains("PEER FORGET"), "{error}");
+}
