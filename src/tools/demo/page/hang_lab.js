@@ -43,7 +43,25 @@ function findWhetherTimersTied({ port, injections, deadlinesUs }) {
       exception: { answer: "No", subject: "most elections" },
     };
   }
-  return { answer: "No", reason: `${describeTimers(campaign, port, deadlinesUs)} ${outcome}`.trim(), rule };
+
+  const timers = describeTimers(campaign, port, deadlinesUs);
+  const sentences = [timers, describeRefusal(campaign, victory), outcome];
+  return { answer: "No", reason: sentences.filter(sentence => sentence !== "").join(" "), rule };
+}
+
+/** The first node to ask can still lose. Says why the winner refused it, or returns "". */
+function describeRefusal(campaign, victory) {
+  const refusal = campaign.find(event => {
+    const isRefusal = event.kind === "sent" && event.rpc === "pre-vote" && event.reply === "denied";
+    return isRefusal && event.port === victory.port && event.reply_term < event.term;
+  });
+  if (refusal === undefined) {
+    return "";
+  }
+
+  // Both logs come from the same leader, so the shorter one is behind.
+  const cause = refusal.index < refusal.log.last_index ? "had a longer log" : "still trusted the leader";
+  return `${victory.port} ${cause}, and refused the other's pre-vote (an addition to the Raft paper).`;
 }
 
 /** Returns the first term in which two nodes were candidates, or `undefined`. */

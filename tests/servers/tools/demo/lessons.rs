@@ -150,6 +150,7 @@ fn the_hang_lab_names_the_timer_that_ran_out_first_and_its_verdict_ends_with_the
         let first = find_first_to_time_out(&browser, &demo);
         assert_has(&verdict, &format!("The timer of {first} ran out after"));
     }
+    check_reasons_for_a_refusal(&browser);
 
     // Before a timer has run out, nothing tells which follower will win.
     let picks_one = "texts.filter(text => text.includes('hears no heartbeats'))";
@@ -159,6 +160,23 @@ fn the_hang_lab_names_the_timer_that_ran_out_first_and_its_verdict_ends_with_the
     wait_for_part(&browser, "#guide-title", "All nodes follow");
     assert!(!browser.text("#guide").contains("guessed"));
     assert_eq!(demo.audit(), 0);
+}
+
+/// The first node to time out seldom loses, so this turns the real pre-vote into a refused one.
+fn check_reasons_for_a_refusal(browser: &Browser) {
+    for (entries_behind, cause) in [(0, "still trusted the leader"), (1, "had a longer log")] {
+        let sentence = browser.eval(&format!(
+            "(() => {{
+                 const grant = events.findLast(event => {{
+                     return event.kind === 'sent' && event.rpc === 'pre-vote'
+                         && event.reply === 'granted';
+                 }});
+                 const index = grant.log.last_index - {entries_behind};
+                 return describeRefusal([{{ ...grant, reply: 'denied', index }}], grant);
+             }})()"
+        ));
+        assert_has(sentence.as_str().unwrap(), cause);
+    }
 }
 
 /// Asks the two running nodes which of them began a campaign first, after the lab's fault.
