@@ -118,7 +118,7 @@ function findWhetherLaggardWon({ port, crash, missed }) {
   return {
     answer: "No",
     reason: `${gap} ${contest}`,
-    rule: "At least two nodes have each committed write, and a winner needs two votes. So one of its voters "
+    rule: "A committed write is on at least two nodes, and a winner needs two votes. So one of its voters "
       + "has the write, and would refuse a log without it. That is why a new leader has every acknowledged "
       + "write.",
   };
