@@ -242,7 +242,7 @@ impl Checker {
 
             let transfers =
                 consensus.driver.inspect_replica(|replica| replica.counts().states_installed);
-            self.coverage.record_if(State::StateTransferred, transfers > 0);
+            self.coverage.record_if(State::TransferCompleted, transfers > 0);
         }
         self.coverage.record_if(State::TwoClustersServe, serving.len() > 1);
     }

@@ -19,7 +19,7 @@ pub(super) enum State {
     /// The leaders of two clusters have sent AppendEntries to one node.
     ReachedByTwoClusters,
     RemovedNodeStopped,
-    StateTransferred,
+    TransferCompleted,
 }
 
 pub(super) const ALL_STATES: [State; 10] = [
@@ -32,7 +32,7 @@ pub(super) const ALL_STATES: [State; 10] = [
     State::TwoClustersServe,
     State::ReachedByTwoClusters,
     State::RemovedNodeStopped,
-    State::StateTransferred,
+    State::TransferCompleted,
 ];
 
 /// The states that one run has reached.

@@ -60,7 +60,7 @@ pub enum Fault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timing {
-    BeforeRun,
+    AtStart,
     BeforeFirstBatch,
     /// Before a `SCAN`, or the `EXISTS` with which a restore begins a batch. At other points, the
     /// tool would get an error reply, and fail even if its final checks were broken.
@@ -150,17 +150,17 @@ fn list_faults_with_special_timing(server: ServerKind) -> Vec<(Fault, Timing)> {
         ServerKind::Cache => {
             vec![(EarlyTakeover, BeforeFirstBatch), (EarlyTakeoverAndEviction, BeforeFirstBatch)]
         }
-        ServerKind::Replica => vec![(LateSync, BeforeRun)],
+        ServerKind::Replica => vec![(LateSync, AtStart)],
         ServerKind::Anonymous => vec![(Detour, BeforeAnyBatch)],
         ServerKind::ValkeyCluster => vec![
-            (Crash, BeforeRun),
+            (Crash, AtStart),
             (Crash, BeforeFinalChecks),
             (Demotion, BeforeFinalChecks),
             (Reshard, BeforeAnyBatch),
             (ReshardAndReturn, BeforeAnyBatch),
-            (Migration, BeforeRun),
+            (Migration, AtStart),
             (Migration, BeforeAnyBatch),
-            (StaleSlotMap, BeforeRun),
+            (StaleSlotMap, AtStart),
         ],
         ServerKind::RedisCluster => vec![(Restart, BeforeFinalChecks)],
         ServerKind::RealCluster => vec![(Restart, BeforeFinalChecks), (Reshard, BeforeAnyBatch)],
@@ -259,7 +259,7 @@ pub struct FaultPlan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    BeforeRun,
+    AtStart,
     /// Before the request with this index, among all requests of the run.
     BeforeRequest(usize),
     BeforeFinalChecks,
@@ -289,7 +289,7 @@ impl FaultPlan {
         }
 
         let point = match timing {
-            Timing::BeforeRun => Point::BeforeRun,
+            Timing::AtStart => Point::AtStart,
             Timing::BeforeFinalChecks => Point::BeforeFinalChecks,
             _ if candidates.is_empty() => return None,
             Timing::BeforeFirstBatch => Point::BeforeRequest(candidates[0]),

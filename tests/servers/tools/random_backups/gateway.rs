@@ -130,7 +130,7 @@ impl Gateway {
             random: Random(0),
             seen: Observations::default(),
         };
-        if let Some(plan @ FaultPlan { point: Point::BeforeRun, .. }) = plan {
+        if let Some(plan @ FaultPlan { point: Point::AtStart, .. }) = plan {
             run.begin_fault(plan);
         }
 
