@@ -261,7 +261,10 @@ fn every_link_has_a_definition_for_rustdoc() {
     }
 
     let is_current = read(RUSTDOC_DEFINITIONS) == definitions;
-    assert!(is_current, "update {RUSTDOC_DEFINITIONS}: UPDATE_LINKS=1 cargo test --test house");
+    assert!(
+        is_current,
+        "update {RUSTDOC_DEFINITIONS}: UPDATE_LINKS=1 cargo test --test conventions"
+    );
 }
 
 /// Rustdoc does not check anchors. It also renames a heading's anchor if its own layout uses the

@@ -14,7 +14,7 @@
 //!    line numbers may be outdated, but the lines that it replaces must be unique in their file.
 //!
 //! `.ci/mutants` applies each patch to a copy of the source, and runs its test. That takes a build
-//! for each, so the test here, part of the target `house`, only checks that they still apply.
+//! for each, so the test here, part of the target `conventions`, only checks that they still apply.
 
 use crate::sources::{find_files, is_test_file, read, relative_path, repository};
 
