@@ -83,9 +83,9 @@ fn unapplied_reason(client: &mut Client, log: &RaftLogInfo, target: Index) -> Re
 
     let reason = if log.has_diverged {
         format!(
-            "because the log diverged before this node learned what is committed. To \
-             export the whole log, stop this node, {force_new_cluster}. It is then a cluster of its own, \
-             so keep clients away from it"
+            "because the log diverged before this node learned what is committed. To export the \
+             whole log, stop this node, {force_new_cluster}. It is then a cluster of its own, so \
+             keep clients away from it"
         )
     } else if log.entries_missing > 0 {
         "which this node has not received yet: try again later, or export from another node"
