@@ -58,7 +58,7 @@ pub enum Fault {
     StaleSlotMap,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timing {
     AtStart,
     BeforeFirstBatch,
@@ -76,7 +76,7 @@ impl Timing {
 }
 
 /// A fault and its victim, before the exact point has been chosen.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scenario {
     pub fault: Fault,
     pub timing: Timing,

@@ -40,7 +40,7 @@ use kvstore::random::Random;
 
 use self::cases::{Case, SERVER_KINDS, SHAPES, ServerKind, Shape};
 use self::checks::{Harness, Job, Tool};
-use self::faults::{Fault, FaultPlan, Scenario, list_scenarios};
+use self::faults::{Fault, FaultPlan, Scenario, Timing, list_scenarios};
 use crate::common::{have_redis, require, seed_or};
 
 /// Each kind of server is a source and a target twice: see [`Case::generate`].
@@ -80,7 +80,8 @@ fn the_tools_keep_their_promises_with_a_real_redis_cluster_in_ci() {
     check_case(&harness, Tool::Restore, &into_redis, &mut coverage);
     check_case(&harness, Tool::DeletePrefix, &into_redis, &mut coverage);
 
-    let has_lost_keys = coverage.faults.iter().any(|(fault, _victim)| *fault == Fault::Restart);
+    let has_lost_keys =
+        coverage.faults.iter().any(|(_, scenario)| scenario.fault == Fault::Restart);
     assert!(has_lost_keys, "no restart of a master has cost a key");
 }
 
@@ -118,7 +119,7 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
     }
 
     for scenario in list_scenarios(tool, server) {
-        let Scenario { fault, timing, victim } = scenario;
+        let Scenario { fault, timing, .. } = scenario;
 
         // The other shapes are there for their data, so a sample of the faults will do.
         let gets_all_faults = case.shape == Shape::Uneven || server == ServerKind::RealCluster;
@@ -126,15 +127,19 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
             continue;
         }
 
+        // By its final checks, an export has read every key.
+        let is_too_late = tool == Tool::Export && timing == Timing::BeforeFinalChecks;
+        let can_cost_keys = fault.can_cost_keys(tool, server) && !is_too_late;
+
         let attempts = if gets_all_faults && timing.is_random() { ATTEMPTS_MAX } else { 1 };
         for _ in 0..attempts {
             let plan = FaultPlan::choose(scenario, &undisturbed.requests, &mut random);
             let Some(plan) = plan else { continue };
 
             let outcome = job.run_and_check(Some(plan));
-            let is_effective = !outcome.is_complete || !fault.can_cost_keys(tool, server);
+            let is_effective = !outcome.is_complete || !can_cost_keys;
             if outcome.has_fault_begun && is_effective {
-                coverage.faults.insert((fault, victim));
+                coverage.faults.insert((server, scenario));
                 break;
             }
         }
@@ -146,9 +151,8 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
 struct Coverage {
     shapes: BTreeSet<Shape>,
     servers: BTreeSet<ServerKind>,
-    /// The faults that have cost keys, or that have struck and must be tolerated, with their
-    /// victims.
-    faults: BTreeSet<(Fault, usize)>,
+    /// The faults that have cost keys, or that have struck and must be tolerated.
+    faults: BTreeSet<(ServerKind, Scenario)>,
     rare_states: BTreeSet<RareState>,
 }
 
@@ -175,9 +179,9 @@ impl Coverage {
             if !self.servers.contains(&server) {
                 gaps.push(format!("{server:?}"));
             }
-            for Scenario { fault, victim, .. } in list_scenarios(tool, server) {
-                if !self.faults.contains(&(fault, victim)) {
-                    gaps.push(format!("an effective {fault:?} on node {victim} of {server:?}"));
+            for scenario in list_scenarios(tool, server) {
+                if !self.faults.contains(&(server, scenario)) {
+                    gaps.push(format!("an effective {scenario:?} on {server:?}"));
                 }
             }
         }
