@@ -67,7 +67,7 @@ fn the_limits_table_matches_the_source() {
     let limits = Limits::default();
     let unauthenticated_kib = limits.unauthenticated_bytes_max / KIB;
     let figures = [
-        format!("1 to {}", with_commas(KEY_BYTES_MAX)),
+        format!("{} bytes; only RESP", with_commas(KEY_BYTES_MAX)),
         format!("{} MiB", VALUE_BYTES_MAX / MIB),
         with_commas(limits.request_elements_max),
         with_commas(Configuration::default().connections_max),
