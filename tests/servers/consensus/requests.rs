@@ -62,6 +62,18 @@ fn a_follower_accepts_the_largest_value_within_a_pipeline_in_ci() {
     assert!(stored == Some(largest_value), "the follower returns a different value");
 }
 
+#[test]
+fn each_wait_counts_the_copies_of_the_connections_latest_write() {
+    let mut cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
+    let mut connection = cluster[cluster.leader()].connect();
+    connection.check("SET k 1; WAIT 2 0 -> +OK; :2");
+
+    let follower = cluster.follower();
+    cluster[follower].kill();
+
+    connection.check("SET k 2; WAIT 1 0; WAIT 2 100 -> +OK; :1; :1");
+}
+
 /// A follower has to ask the leader how far the others have come. Here that takes longer than the
 /// interval at which `WAIT` polls. If each poll abandoned its question, none would be answered.
 #[test]

@@ -73,7 +73,13 @@ impl Leader {
     /// Proposes the mutations as one request, and returns their results.
     fn execute(&mut self, mutations: &[Mutation]) -> Vec<OpResult> {
         let request = AtomicRequest { wants_results: true, ..request_of(mutations) };
-        match self.propose(&request).result {
+        let Proposed { entry, result } = self.propose(&request);
+
+        // Only the commit of a new entry proves that the results come from the current leader.
+        let last_index = self.store_replica.raft.log().last().index;
+        assert!(entry.index > last_index, "the results wait for the old entry {}", entry.index);
+
+        match result {
             OpResult::List(results) => results,
             other => panic!("expected a list, got {other:?}"),
         }
@@ -112,6 +118,11 @@ fn draw_mutation(random: &mut Random, counters: &mut Counters) -> (Mutation<'sta
         2 => {
             let existed = counters.remove(key).is_some();
             (Mutation::Key(Operation::delete(key)), OpResult::Integer(existed.into()))
+        }
+        3 => {
+            let exists = counters.contains_key(key);
+            let read = Operation::read(key, ResultKind::Flag);
+            (Mutation::Key(read), OpResult::Integer(exists.into()))
         }
         _ => {
             let counter = counters.entry(key).or_default();
@@ -298,8 +309,6 @@ fn the_largest_request_that_passes_the_length_check_is_accepted() {
     assert_eq!(leader.propose(&largest).result, OpResult::List(Vec::new()));
 }
 
-/// The client waits for an index and a term. If the membership change took them, the client would
-/// be told that its write was committed.
 /// If the last entry is overwritten, the first may still be committed. A follower that knew only
 /// of the last would tell its clients that none of their writes has happened.
 #[test]
@@ -318,6 +327,8 @@ fn a_forward_reply_names_the_first_and_the_last_entry_of_its_requests() {
     assert_eq!(appended, Some(AppendedRange { first_index, last_index: first_index + 1 }));
 }
 
+/// The client waits for an index and a term. If the membership change took them, the client would
+/// be told that its write was committed.
 #[test]
 fn a_membership_change_does_not_take_the_index_of_the_open_entry() {
     let mut leader = Leader::new();
