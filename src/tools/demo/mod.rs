@@ -27,7 +27,7 @@
 //! - A request for the state is answered from memory, so a paused node cannot delay it.
 //! - The page is served on the loopback interface only, whatever `--bind` says. Its requests pass
 //!   the same checks as those to a node: see [`crate::web::authorize`].
-//! - The clients run only while a page is open and shows the present, and they are not paused. In
+//! - The clients run only while a page is open, none shows a replay, and they are not paused. In
 //!   Raft mode, they start paused.
 
 mod faults;
@@ -55,6 +55,9 @@ use crate::config::Configuration;
 /// A page counts as open for this long after its last request for the state.
 const PAGE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A replay counts as open until the latest request for the state is this much later than its own.
+const REPLAY_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// What the threads of the demo share. They run until the process exits.
 pub(super) struct Demo {
     /// The options of the nodes, including their passwords.
@@ -67,6 +70,7 @@ pub(super) struct Demo {
     faults: Mutex<Faults>,
     workload: Workload,
     last_page_request: Mutex<Option<Instant>>,
+    last_replay_request: Mutex<Option<Instant>>,
 }
 
 impl Demo {
@@ -84,6 +88,7 @@ impl Demo {
             faults: Mutex::default(),
             workload: Workload::new(&configuration, id),
             last_page_request: Mutex::default(),
+            last_replay_request: Mutex::default(),
             configuration,
             processes,
         });
@@ -98,5 +103,12 @@ impl Demo {
 
     fn is_page_open(&self) -> bool {
         lock(&self.last_page_request).is_some_and(|at| at.elapsed() < PAGE_OPEN_TIMEOUT)
+    }
+
+    /// Whether any page shows a replay. The latest request alone does not tell, because it may be
+    /// from another tab.
+    fn is_replay_open(&self) -> bool {
+        let Some(latest) = *lock(&self.last_page_request) else { return false };
+        lock(&self.last_replay_request).is_some_and(|at| latest < at + REPLAY_OPEN_TIMEOUT)
     }
 }

@@ -98,7 +98,9 @@ impl Demo {
             ["state.json"] => {
                 check_method(request, "GET, HEAD")?;
                 let query = parse_state_query(request.query())?;
-                self.workload.is_page_replaying.store(query.is_replaying, Ordering::Relaxed);
+                if query.is_replaying {
+                    *lock(&self.last_replay_request) = Some(Instant::now());
+                }
                 *lock(&self.last_page_request) = Some(Instant::now());
                 Ok(HttpResponse::with_body("200", content_type::JSON, self.state_json(&query)))
             }

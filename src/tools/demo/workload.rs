@@ -67,9 +67,6 @@ pub(super) struct Workload {
     counter_key: String,
     /// Whether the load is stopped. The audits continue.
     pub(super) is_paused: AtomicBool,
-    /// Whether the page shows a replay. The clients wait for its end, so that the viewer returns to
-    /// the cluster as it was.
-    pub(super) is_page_replaying: AtomicBool,
     tally: Mutex<CounterTally>,
 }
 
@@ -107,12 +104,7 @@ impl Workload {
 
         // Raft mode has an introduction, in which the viewer sends the first write.
         let is_paused = AtomicBool::new(configuration.raft.is_on);
-        Workload {
-            counter_key,
-            is_paused,
-            is_page_replaying: AtomicBool::new(false),
-            tally: Mutex::default(),
-        }
+        Workload { counter_key, is_paused, tally: Mutex::default() }
     }
 
     /// Returns how many acknowledged increments the last audit has found to be lost.
@@ -262,8 +254,10 @@ impl Demo {
             if !self.is_page_open() {
                 continue;
             }
+
+            // After a replay, the viewer should return to the cluster as it was.
             let is_paused = self.workload.is_paused.load(Ordering::Relaxed);
-            let is_resting = is_paused || self.workload.is_page_replaying.load(Ordering::Relaxed);
+            let is_resting = is_paused || self.is_replay_open();
             let attempt = if is_resting { None } else { self.workload.begin_attempt(port) };
 
             if !self.configuration.raft.is_on {
