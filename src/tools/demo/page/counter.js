@@ -30,7 +30,7 @@ function renderCounter() {
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;
   setText(byId("lost-count"), counter.lost?.toLocaleString("en") ?? "–");
-  setText(byId("lost-label"), counter.lost === 1 ? "acknowledged write lost" : "acknowledged writes lost");
+  setText(byId("lost-label"), describeLosses(counter));
   setText(byId("audit"), describeAudit(counter, isCurrent));
 
   const losses = byId("losses");
@@ -109,6 +109,16 @@ function replayRequestedWrite() {
   }
 }
 
+/** In eventual mode, each side of a cut keeps its own writes until the copies meet. */
+function areLossesPending({ lost }) {
+  return !isRaftMode() && lost > 0 && cluster.cuts.length > 0;
+}
+
+function describeLosses(counter) {
+  const noun = counter.lost === 1 ? "write" : "writes";
+  return areLossesPending(counter) ? `${noun} will end up lost` : `acknowledged ${noun} lost`;
+}
+
 function describeAudit(counter, isCurrent) {
   if (counter.lost === undefined) {
     return "not checked yet";
@@ -122,7 +132,10 @@ function describeAudit(counter, isCurrent) {
   if (isRaftMode()) {
     return "in the whole run, checked against the data";
   }
-  return counter.lost === 0 ? "at least one copy has every write" : "missing even from the best copy";
+  if (areLossesPending(counter)) {
+    return "acknowledged, but only one copy can survive";
+  }
+  return counter.lost === 0 ? "at least one copy has every write" : "because only one copy can survive";
 }
 
 /** Draws a dot for each recent request to a node, with the newest on the right. */

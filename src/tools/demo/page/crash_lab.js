@@ -8,6 +8,9 @@ const FIRST_TO_ASK_WINS = "Yes, if it asks first";
 /** Notes the crash, and the committed entries that the node which is cut off had missed by then. */
 function observeMissedEntries(trial) {
   const crash = trial.injections.find(event => event.kind === "kill");
+  if (trial.missed !== undefined) {
+    addLateCommits(trial.missed);
+  }
   if (crash === undefined || trial.crash !== undefined) {
     return;
   }
@@ -17,7 +20,14 @@ function observeMissedEntries(trial) {
   const missed = findMissedEntries(trial.port, victim);
   trial.crash = crash;
   if (victim.raft.role === "leader" && isCutOff(trial.port, crash) && missed.first <= missed.last) {
-    trial.missed = missed;
+    trial.missed = { ...missed, term: victim.raft.term };
+  }
+}
+
+/** The leader may have committed more after its last report, and told its follower. */
+function addLateCommits(missed) {
+  for (const node of cluster.nodes.filter(candidate => candidate.raft?.term === missed.term)) {
+    missed.last = Math.max(missed.last, node.raft.commit_index);
   }
 }
 
@@ -36,7 +46,8 @@ function findCrashLabStage({ port, crash, missed }) {
   }
 
   const partner = otherNodes(port).find(node => node.port !== crash.port);
-  const difference = `${partner.port} has ${formatIndexes(missed.first, missed.last)}, and ${port} does not.`;
+  const indexes = formatIndexes(missed.first, missed.last);
+  const difference = `${partner.port} has the committed ${indexes}, and ${port} does not.`;
   if (isCut(port, partner.port)) {
     return {
       title: "The leader is dead",
@@ -108,12 +119,14 @@ function findWhetherLaggardWon({ port, crash, missed }) {
     return { answer: FIRST_TO_ASK_WINS, reason };
   }
 
-  const wasRefused = events.some(event => {
+  const refusals = events.filter(event => {
     const isRefusal = event.kind === "sent" && event.reply === "denied" && portOfId(event.peer) === port;
     return isRefusal && event.port === victory.port && event.at_us > crash.at_us && event.at_us < vote.at_us;
   });
-  const contest = wasRefused
-    ? `It tried to get elected, but ${victory.port} refused, and won term ${victory.term} itself.`
+  const isDueToLog = refusals.some(refusal => isDenialOfOlderLog(refusal) && !isDenialOfOldTerm(refusal));
+  const ground = isDueToLog ? " its older log" : "";
+  const contest = refusals.length > 0
+    ? `It tried to get elected, but ${victory.port} refused${ground}, and won term ${victory.term} itself.`
     : `${victory.port} asked first, and won term ${victory.term}. It would have refused ${port} its vote.`;
   return {
     answer: "No",

@@ -54,7 +54,7 @@ function formatStepTime(micros) {
 }
 
 function drawArrow(row, { label, isLost }, fromX, toX, diagramWidth) {
-  const y = 8;
+  const y = 9;
   const direction = Math.sign(toX - fromX);
 
   // A message that has not arrived stops short of the lifeline, and ends in a cross.
@@ -64,7 +64,7 @@ function drawArrow(row, { label, isLost }, fromX, toX, diagramWidth) {
   appendElement(row, "path", { class: isLost ? "lost" : "", d: `M${fromX} ${y}H${endX}` });
   appendElement(row, "path", { d: `M${endX} ${y}${tip}` });
 
-  const text = appendElement(row, "text", { class: "label", y: -2 }, label);
+  const text = appendElement(row, "text", { class: "label", y: -4 }, label);
   const width = text.getComputedTextLength();
   text.setAttribute("x", keepInside(fromX + direction * (9 + width / 2), width, diagramWidth));
 }

@@ -138,7 +138,7 @@ function describeTrigger(campaign, port, oldLeaderPort) {
   }
   if (campaign.is_early) {
     return `The connection from ${oldLeaderPort ?? "its leader"} closed, so ${port} did not wait for its `
-      + "election timer. That shortcut is an addition to the Raft paper.";
+      + "election timer. That shortcut is an addition to basic Raft.";
   }
   if (campaign.silence_us === null) {
     return `${port} knew of no leader, so it asked for votes.`;

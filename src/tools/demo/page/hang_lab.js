@@ -1,4 +1,4 @@
-// The verdict of the hang lab: random timers keep two nodes from starting an election at once.
+// The verdict of the hang lab: random timers keep two nodes from starting an election together.
 //
 // The verdict compares the two followers' timers. The one that runs out records an event. The other is
 // restarted by the election, so its deadline has to be noted while it still runs.
@@ -61,7 +61,7 @@ function describeRefusal(campaign, victory) {
 
   // Both logs come from the same leader, so the shorter one is behind.
   const cause = refusal.index < refusal.log.last_index ? "had a longer log" : "still trusted the leader";
-  return `${victory.port} ${cause}, and refused the other's pre-vote (an addition to the Raft paper).`;
+  return `${victory.port} ${cause}, and refused the other's pre-vote (an addition to basic Raft).`;
 }
 
 /** Returns the first term in which two nodes were candidates, or `undefined`. */

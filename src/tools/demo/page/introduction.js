@@ -43,10 +43,10 @@ const INTRODUCTION = [
   },
   {
     title: "Silence starts an election",
-    text: () => "Each heartbeat from the leader restarts a follower's election timer. If the timer runs out, "
-      + "the follower becomes a candidate, and asks for votes.",
-    detail: () => "The timer gets a random length each time. Otherwise, the followers would all ask "
-      + "together, and each would vote for itself.",
+    text: () => "The leader sends regular messages, or heartbeats. Each restarts a follower's election "
+      + "timer. If it runs out, the node becomes a candidate, and asks for votes.",
+    detail: () => "The timer gets a random length each time. Otherwise, both followers would ask together, "
+      + "and each would vote for itself.",
     reveals: ["timers", "heartbeats"],
   },
   {

@@ -25,7 +25,7 @@ const LABS = [
     needsRaft: true,
     setup: port => `Pause the leader, ${port}, like a machine that hangs. Its heartbeats stop for both `
       + "followers at the same moment. Watch their election timers.",
-    question: "Will both followers start an election at once?",
+    question: "Will both followers start an election at the same time?",
     guesses: ["Yes", "No"],
     button: () => "Pause the leader",
     lesson: () => "Timers are random, so one node usually goes first. Each node votes once per term, so only "
@@ -171,8 +171,8 @@ function findFateOfEntries({ port, stranded }) {
   }
 
   const loss = `${port} dropped ${formatIndexes(truncation.first, truncation.last)}, and took the new `
-    + "leader's entries. The new leader lacked what was dropped, so none of it had been committed or "
-    + "acknowledged.";
+    + "leader's entries. The dropped writes were never committed, so no client was told that they are "
+    + "stored.";
   if (kept === null) {
     return { answer: "Dropped", reason: loss };
   }

@@ -165,7 +165,7 @@ function updateCell(cell, { index, label: ownLabel }, log, earlierLog) {
 
   const state = isCommitted ? "committed" : "not committed";
   cell.className = `entry ${termClass(term)} ${isCommitted ? "committed" : ""}`;
-  cell.classList.toggle("jump", ownLabel === undefined && skipsValues(log, index));
+  cell.classList.toggle("jump", ownLabel === undefined && hasCounterJumped(log, index));
   cell.dataset.kind = ownLabel === undefined ? entry?.kind ?? "" : "";
   cell.title = `Entry ${index}, term ${term}, ${state}${describeContents(entry)}`;
   setEntryLabel(label, ownLabel ?? describeEntry(entry));
@@ -179,11 +179,15 @@ function updateCell(cell, { index, label: ownLabel }, log, earlierLog) {
   setEntryLabel(dropped.firstChild, describeEntry(knownEntries.get(`${index}/${earlierTerm}`)));
 }
 
-/** Whether an entry raises the counter by more than 1. The write before it may be behind a no-op. */
-function skipsValues(log, index) {
+/**
+ * Whether an entry shows that writes have shared one: its value has overtaken its index, or it raises the
+ * counter by more than 1. The write before it may be behind a no-op.
+ */
+function hasCounterJumped(log, index) {
   const entryAt = position => knownEntries.get(`${position}/${termAt(log, position)}`);
   const previous = entryAt(index - 1)?.kind === "no-op" ? entryAt(index - 2) : entryAt(index - 1);
-  return Number(entryAt(index)?.value) - Number(previous?.value) > 1;
+  const value = Number(entryAt(index)?.value);
+  return value > index || value - Number(previous?.value) > 1;
 }
 
 function describeEntry(entry) {

@@ -58,7 +58,7 @@ function explainNoMajority() {
     text += ` ${leader.port} has not noticed yet, and still acts as the leader.`;
   } else if (cluster.nodes.some(node => isResponding(node) && node.raft?.role === "pre-candidate")) {
     text += " A node first asks whether it could win, and gets no answer. This pre-vote, an addition "
-      + "to the Raft paper, keeps the term from rising.";
+      + "to basic Raft, keeps the term from rising.";
   }
   return { title: seconds > 0 ? `No majority for ${seconds} s` : "No majority", text };
 }
@@ -88,7 +88,7 @@ function describeSearchForLeader() {
   const followers = connected.filter(node => isResponding(node) && node.raft?.role === "follower");
   if (followers.some(hasSeenLeaderDisconnect)) {
     return "The leader's connection has closed, so an election starts early. That shortcut is an addition to "
-      + "the Raft paper.";
+      + "basic Raft.";
   }
   if (followers.length === 0 || !followers.every(hearsNoHeartbeats)) {
     return "";
@@ -155,7 +155,8 @@ function describeOutsider(node, partner) {
     return `${port} still believes that it leads term ${raft.term}.`;
   }
   if (hasSteppedDownInItsTerm(node)) {
-    return `${port} got no more answers, and has stepped down in term ${raft.term}.`;
+    return `${port} got no more answers, and has stepped down in term ${raft.term}. That is an extra rule, `
+      + "not part of basic Raft.";
   }
   if (raft.role === "follower") {
     return describeRunningTimer(node);
@@ -166,7 +167,7 @@ function describeOutsider(node, partner) {
   }
 
   const request = `${port} asks whether it could win an election`;
-  const effect = `This pre-vote, an addition to the Raft paper, keeps ${port} in term ${raft.term}.`;
+  const effect = `This pre-vote, an addition to basic Raft, keeps ${port} in term ${raft.term}.`;
   if (isCut(port, partner.port)) {
     return `${request}, but reaches nobody. ${effect}`;
   }

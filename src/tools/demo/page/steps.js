@@ -9,14 +9,20 @@
 
 const STEPS_MAX = 80;
 
-const PRE_VOTE_REMARK = "This pre-vote is an addition to the Raft paper.";
+const PRE_VOTE_REMARK = "This pre-vote, an addition to basic Raft, comes before it becomes a candidate.";
 
 /** Returns the steps of an election from election.js. */
 function electionSteps({ start, victory }) {
   const relevant = events.filter(event => !event.is_routine && !CLIENT_KINDS.includes(event.kind));
   const campaign = relevant.filter(event => event.at_us >= start.at_us && event.at_us <= victory.at_us);
   const aftermath = selectAftermath(relevant, victory);
-  return createSteps([...omitRepeatedCampaigns(campaign), ...aftermath]).slice(0, STEPS_MAX);
+  const steps = createSteps([...omitRepeatedCampaigns(campaign), ...aftermath]).slice(0, STEPS_MAX);
+
+  const firstPreVote = steps.find(step => step.event.role === "pre-candidate");
+  if (firstPreVote !== undefined) {
+    firstPreVote.sentence += ` ${PRE_VOTE_REMARK}`;
+  }
+  return steps;
 }
 
 /** Without a majority, a node campaigns again and again. Its first and last attempts tell the story. */
@@ -131,8 +137,8 @@ function describeMessage(message, port, toPort) {
 
 function describeRequest({ rpc, term, index, entries, is_routine: isRoutine }, from, to) {
   if (rpc === "pre-vote") {
-    const sentence = `${from} asks whether ${to} would vote for it in term ${term}. ${PRE_VOTE_REMARK} It `
-      + "changes no term, so a node that cannot win disturbs nobody.";
+    const sentence = `${from} asks whether ${to} would vote for it in term ${term}. A pre-vote changes no `
+      + "term, so a node that cannot win disturbs nobody.";
     return { label: "pre-vote?", sentence };
   }
   if (rpc === "vote") {
@@ -157,7 +163,9 @@ function describeRequest({ rpc, term, index, entries, is_routine: isRoutine }, f
   return { label: `append ${range}`, sentence };
 }
 
-function describeReply({ rpc, reply, term, reply_term: replyTerm, index, entries }, from, to) {
+function describeReply(message, from, to) {
+  const { rpc, reply, term, reply_term: replyTerm, index, entries } = message;
+
   if (reply === "granted") {
     const sentence = rpc === "pre-vote"
       ? `${from} would: it has no working leader either, and the log of ${to} is at least as up to date `
@@ -166,11 +174,8 @@ function describeReply({ rpc, reply, term, reply_term: replyTerm, index, entries
     return { label: "yes", sentence };
   }
   if (reply === "denied") {
-    const sentence = rpc === "pre-vote"
-      ? `${from} would not. A node says no if it believes that it leads, still hears a leader, or has a `
-        + "newer term or a more up-to-date log."
-      : `${from} refuses. A node votes once per term, and never for a log that is behind its own.`;
-    return { label: "no", sentence };
+    const answer = rpc === "pre-vote" ? "would not" : "refuses";
+    return { label: "no", sentence: `${from} ${answer}. ${explainDenial(message, from, to)}` };
   }
   if (reply === "accepted") {
     const sentence = `${from} confirms that it has the leader's log on disk, up to entry `
@@ -189,6 +194,45 @@ function describeReply({ rpc, reply, term, reply_term: replyTerm, index, entries
   return { label: "busy", sentence: `${from} is still saving a snapshot, and accepts no entries yet.` };
 }
 
+/** A reply gives no reason. This names one that the events prove, or else those that are possible. */
+function explainDenial(denial, from, to) {
+  const isBehind = isDenialOfOlderLog(denial);
+  if (isDenialOfOldTerm(denial)) {
+    const aside = isBehind ? ` Besides, the log of ${to} is behind its own.` : "";
+    return `It is in term ${denial.reply_term} already.${aside}`;
+  }
+  if (isBehind) {
+    return `The log of ${to} ends at ${formatIndex(denial.index)}, and is behind that of ${from}, which ends `
+      + `at ${formatIndex(denial.log.last_index)}. A node never votes for a log that is behind its own.`;
+  }
+  return denial.rpc === "pre-vote"
+    ? "A node says no if it believes that it leads, still hears a leader, or has a more up-to-date log."
+    : "A node votes once per term, and never for a log that is behind its own.";
+}
+
+/** A pre-vote must ask about a term that the voter has not entered yet. */
+function isDenialOfOldTerm({ rpc, term, reply_term: replyTerm }) {
+  return rpc === "pre-vote" ? replyTerm >= term : replyTerm > term;
+}
+
+/** Whether the events show that a node which was denied a vote or a pre-vote was behind the voter. */
+function isDenialOfOlderLog(denial) {
+  // Each event has the log of the node that recorded it, so this needs the voter's and the candidate's.
+  const request = events.findLast(event => {
+    const isRequest = event.kind === "sent" && event.rpc === denial.rpc && !event.reply;
+    const isSame = event.term === denial.term && event.log?.last_index === denial.index;
+    return isRequest && isSame && event.port === portOfId(denial.peer) && event.at_us <= denial.at_us;
+  });
+  if (denial.kind !== "sent" || request === undefined) {
+    return false;
+  }
+
+  if (request.log.last_term !== denial.log.last_term) {
+    return request.log.last_term < denial.log.last_term;
+  }
+  return request.log.last_index < denial.log.last_index;
+}
+
 function describeEvent(event) {
   const { kind, port } = event;
 
@@ -199,7 +243,7 @@ function describeEvent(event) {
   if (kind === "leader_disconnected") {
     const sentence = `${port} sees the connection from its leader, ${portOfId(event.peer)}, close. It will `
       + "campaign after a short random delay, instead of a full election timeout. That shortcut is an "
-      + "addition to the Raft paper.";
+      + "addition to basic Raft.";
     return { label: "leader gone", style: "plain", sentence };
   }
   if (kind === "committed") {
@@ -222,8 +266,7 @@ function describeRoleChange(event) {
 
   if (role === "pre-candidate") {
     const hasTimedOut = !event.is_early && event.silence_us !== null;
-    const sentence = `${describeCampaignStart(event)} ${PRE_VOTE_REMARK}`;
-    return { label: hasTimedOut ? "times out" : "pre-candidate", sentence };
+    return { label: hasTimedOut ? "times out" : "pre-candidate", sentence: describeCampaignStart(event) };
   }
   if (role === "candidate") {
     const sentence = `A majority would vote for ${port}, counting itself. It enters term ${term} as a `
@@ -249,7 +292,7 @@ function describeRoleChange(event) {
     return { label: "follower", sentence: `${port} gives up its campaign, and waits for a leader.` };
   }
   const sentence = `${port} steps down within term ${term}. A leader does this when no majority has answered `
-    + "it for too long (check-quorum, an addition to the Raft paper).";
+    + "it for too long. That is an extra rule, called check-quorum, and not part of basic Raft.";
   return { label: "steps down", sentence };
 }
 
@@ -273,7 +316,7 @@ function describeAction(event) {
   const { kind, port, peer_port: peerPort } = event;
   const cutLabel = isCutOff(port, event) ? "cut off" : `cut from ${peerPort}`;
   const actions = {
-    kill: ["kill -9", `You kill ${port}. Its process ends at once, and the system closes its connections.`],
+    kill: ["kill -9", `You kill ${port}. Its process ends, and the system closes its connections.`],
     exit: ["stopped", `The process of ${port} ends, and its connections close.`],
     pause: ["paused", `You pause ${port}. Its connections stay open, so the others notice only silence.`],
     cut: [cutLabel, `${capitalize(describeFaultEvent(event))}. No node is told: the messages just stop.`],

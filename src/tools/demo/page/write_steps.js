@@ -50,9 +50,24 @@ function followWrite({ request, response }) {
     steps.push({ at_us: response.at_us, ...describeResponse(response) });
   }
   steps.sort((a, b) => a.at_us - b.at_us);
+  remarkOnSpareCopy(steps);
 
   const isOver = cluster.now_us > request.at_us + WRITE_STORY_US || hasReachedEveryNode(steps);
   return { steps, entry, isGrowing: response === undefined || !isOver };
+}
+
+/** If all copies are shown before the commit, the leader would seem to have waited for the last. */
+function remarkOnSpareCopy(steps) {
+  const position = steps.findIndex(step => step.label === "commits");
+  if (position === -1) {
+    return;
+  }
+
+  const commit = steps[position];
+  const copies = countCopies(commit.port, steps.slice(0, position));
+  if (copies.ports.length === cluster.nodes.length) {
+    commit.sentence += " The third was not needed, but happened to be almost as fast.";
+  }
 }
 
 function hasReachedEveryNode(steps) {

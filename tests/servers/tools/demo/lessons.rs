@@ -219,9 +219,32 @@ fn in_the_crash_lab_the_node_that_has_missed_writes_loses() {
     }
     assert_has(browser.text("#guide-detail"), "a new leader has every acknowledged write");
     assert_fits_without_scrolling(&browser);
+    check_that_only_an_older_log_is_blamed(&browser);
 
     assert_eq!(demo.audit(), 0);
     assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// Which node asks first is random, so this turns the deciding vote into a refusal by other logs.
+fn check_that_only_an_older_log_is_blamed(browser: &Browser) {
+    // How far the voter's last term and last index are ahead of the candidate's.
+    let cases = [(0, 1, true), (1, -1, true), (0, 0, false), (-1, 1, false)];
+
+    for (terms_ahead, entries_ahead, is_blamed) in cases {
+        let sentence = browser.run(&format!(
+            "const vote = findDecidingVote(lastElection);
+             const log = {{
+                 last_term: labRun.trial.missed.term + {terms_ahead},
+                 last_index: vote.index + {entries_ahead},
+             }};
+             return describeReply({{ ...vote, reply: 'denied', log }}, 1, 2).sentence;"
+        ));
+        assert_eq!(
+            sentence.as_str().unwrap().contains("is behind that of"),
+            is_blamed,
+            "{sentence}"
+        );
+    }
 }
 
 /// This test asks only the page. A request of its own for the state would wake the clients.

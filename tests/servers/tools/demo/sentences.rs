@@ -24,14 +24,15 @@ use crate::common::{seed_or, wait_until};
 const TIME_BUDGET: Duration = Duration::from_secs(15);
 
 /// How the sentences begin that state a rule of Raft, which holds in every state.
-const RULES: [&str; 8] = [
+const RULES: [&str; 9] = [
     "A node that has fallen behind learns the current term",
     "Each has a random length, and the first to run out",
     "Kill, pause or cut off any node",
     "N will get what it has missed once",
     "No write can be committed until a majority follows",
     "Once N has reached N, it finds the last entry",
-    "That shortcut is an addition to the Raft paper",
+    "That is an extra rule, not part of basic Raft",
+    "That shortcut is an addition to basic Raft",
     "This link matters only in an election",
 ];
 
@@ -233,7 +234,7 @@ impl<'a> Facts<'a> {
             }
             "No two nodes can reach each other, so no write can be committed, and no election can \
              be won"
-            | "This pre-vote, an addition to the Raft paper, keeps the term from rising" => {
+            | "This pre-vote, an addition to basic Raft, keeps the term from rising" => {
                 !self.model.has_majority()
             }
             "The leader's connection has closed, so an election starts early" => {
@@ -298,9 +299,7 @@ impl<'a> Facts<'a> {
             "N asks whether it could win an election, but N still hears the leader" => {
                 is_pre_candidate && self.hears_leader(second as u16)
             }
-            "This pre-vote, an addition to the Raft paper, keeps N in term N" => {
-                node.term() == second
-            }
+            "This pre-vote, an addition to basic Raft, keeps N in term N" => node.term() == second,
             "N has not heard that #N is committed" => {
                 indexes.all(|index| index > node.commit_index() && self.is_committed(node, index))
             }
