@@ -65,6 +65,14 @@ impl SecondClusterGuard {
         if peer.is_for(self.driver.id()) || !self.has_created_own_cluster() {
             return;
         }
+
+        // A present or removed member is no evidence of data loss, because this node remembers it.
+        // It can be in another cluster after a restart with `--force-new-cluster`.
+        let members = self.driver.members();
+        if members.nodes.contains_key(&peer.node_id) || members.removed.contains(&peer.node_id) {
+            return;
+        }
+
         *lock(&self.warned_by) = Some(peer.address.clone());
 
         // A node that has had data, or has other members, keeps serving.

@@ -214,6 +214,30 @@ fn a_lone_creator_heeds_the_warning_of_a_node_that_it_has_met() {
     assert!(consensus.driver.has_stopped_serving());
 }
 
+/// The sender was restarted with `--force-new-cluster`, and looks for one of its new members.
+#[test]
+fn a_creator_ignores_the_warning_of_a_present_or_removed_member() {
+    let (present, removed, stranger) = (2, 3, 4);
+    for (sender, is_heeded) in [(present, false), (removed, false), (stranger, true)] {
+        let consensus = start_listening();
+        let mut members = Membership::with_voters(OWN_ID, &[(OWN_ID, "h:1"), (present, "h:2")]);
+        members.removed.insert(removed);
+        consensus.driver.change_replica(|replica| replica.create_cluster(members));
+
+        let hello = Hello {
+            cluster: consensus.configuration.replication.cluster.clone(),
+            cluster_id: Some(OTHER_CLUSTER),
+            address: format!("h:{sender}"),
+            recipient: HelloRecipient::Node(LOST_ID),
+            ..hello_from(sender)
+        };
+        accept_hello(consensus.peer_handler.clone(), &hello, None, &mut None).expect("it replies");
+
+        let warning = consensus.guard.identity_mismatch_reason();
+        assert_eq!(warning.is_some(), is_heeded, "node {sender}: {warning:?}");
+    }
+}
+
 #[test]
 fn a_warning_ends_when_a_member_calls_from_the_address_that_gave_it() {
     let leader = start_and_empty_again(&ModelDisk::default()).consensus;

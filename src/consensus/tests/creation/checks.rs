@@ -152,12 +152,15 @@ impl Checker {
         let is_of_other_cluster =
             hello.cluster_id.is_some() && hello.cluster_id != self.cluster_of(creator);
         let is_for_predecessor = !hello.is_for(creator.incarnation.node_id);
+        let members = creator.consensus().driver.members();
+        let is_member = members.nodes.contains_key(&hello.node_id);
+        let is_stranger = !is_member && !members.removed.contains(&hello.node_id);
 
-        if is_of_other_cluster && is_for_predecessor {
+        if is_of_other_cluster && is_for_predecessor && is_stranger {
             let may_be_mistake = self.may_be_mistake(creator);
             self.coverage.record_if(State::StoppedByHandshake, may_be_mistake);
             self.record_warning(creator, &hello.address);
-        } else if !is_of_other_cluster && member_ids(creator).contains(&hello.node_id) {
+        } else if !is_of_other_cluster && is_member {
             // A warning ends when the machine that gave it has joined the creator's cluster.
             self.record_mut(creator).warning.take_if(|warning| warning.from == hello.address);
         } else if hello.cluster_id.is_none() && !is_for_predecessor && self.is_warned(creator) {
