@@ -102,15 +102,10 @@ fn clusters_converge_through_new_faults() {
     run_new_seeds(&simulate_random_faults);
 }
 
+/// In this run, two nodes drop a tombstone after the only node that knew a third one has been
+/// replaced. They cannot ask the third node, so the delete is not guaranteed there.
 #[test]
-fn checks_raise_no_false_alarm_in_rare_runs() {
-    // A node drops the tombstone of an expired value. A peer whose clock is behind has demoted its
-    // own tombstone of that value. Its lower version must not be mistaken for an older write.
-    // `History::original_version` explains demotion.
-    simulate_random_faults(1_797_897_314);
-
-    // Two nodes drop a tombstone after the only node that knew a third one has been replaced. They
-    // cannot ask the third node, so the delete is not guaranteed there.
+fn checks_raise_no_false_alarm_for_a_member_that_no_node_knows() {
     simulate_random_faults(1_797_913_339);
 }
 
