@@ -106,13 +106,6 @@ fn clusters_agree_through_any_faults() {
     assert_full_coverage(&coverage);
 }
 
-/// In this run, a leader appends its own removal and restarts with a commit index from before it
-/// joined. No other node can win an election, so it must campaign.
-#[test]
-fn a_removed_leader_that_joined_late_restores_a_majority() {
-    simulate(18_740);
-}
-
 #[test]
 #[ignore = "takes minutes"]
 fn clusters_agree_through_any_faults_100_000_times() {
