@@ -206,6 +206,12 @@ pub fn listen(handler: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
     port
 }
 
+/// Closes the ports of the fake servers that this thread has started. A test that starts dozens of
+/// them calls this after each, because it shares the limit on open files with the other tests.
+pub fn close_fake_servers() {
+    FAKE_SERVERS.take();
+}
+
 thread_local! {
     /// The fake servers of the test that runs in this thread. If they lived as long as the process,
     /// those of all tests together would use up the 256 open files that some systems allow.

@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_like,
-    encode_pipeline, http, kvstore, resident_bytes, run, serve_in_process, signal, split_byte_args,
-    temp_file_with, wait_until, write_with_mode,
+    encode_pipeline, have_open_files, http, kvstore, require, resident_bytes, run,
+    serve_in_process, signal, split_byte_args, temp_file_with, wait_until, write_with_mode,
 };
 
 /// Replaces the 10 seconds that a client has to authenticate.
@@ -240,7 +240,10 @@ fn the_authentication_timeout_does_not_apply_to_later_replies() {
 #[test]
 fn an_address_is_limited_to_one_attempt_per_second_after_three_wrong_passwords() {
     const TWO_WAITS_MIN: Duration = Duration::from_millis(1_900);
+    // The parallel guesses need a connection each, while other tests have files open too.
+    const OPEN_FILES_NEEDED: usize = 1_000;
 
+    require!(have_open_files(OPEN_FILES_NEEDED));
     let server = Server::with_password("secret", &[]);
     let mut guesser = server.connect();
     let started_at = Instant::now();
