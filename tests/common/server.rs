@@ -171,10 +171,29 @@ pub fn start_in_process(configure: impl FnOnce(&mut Configuration)) -> NodeServe
     NodeServer::start(node).expect("start the server")
 }
 
-/// Like [`start_in_process`], but returns only the port. The server keeps running in the
-/// background.
+/// Like [`start_in_process`], but returns only the port. The server is stopped when the calling
+/// thread ends, which is the end of the test.
 pub fn serve_in_process(configure: impl FnOnce(&mut Configuration)) -> u16 {
-    start_in_process(configure).address.port()
+    thread_local! {
+        static SERVERS: RefCell<Vec<StopOnDrop>> = RefCell::default();
+    }
+
+    let server = start_in_process(configure);
+    let port = server.address.port();
+    SERVERS.with_borrow_mut(|servers| servers.push(StopOnDrop(Some(server))));
+    port
+}
+
+/// A [`NodeServer`] that is only dropped keeps running, and keeps its files open.
+struct StopOnDrop(Option<NodeServer>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        // A stop can take seconds, for which the test need not wait.
+        if let Some(server) = self.0.take() {
+            thread::spawn(move || server.stop());
+        }
+    }
 }
 
 /// Opens a node on `data_dir` inside the test process, without starting a server for it. The node

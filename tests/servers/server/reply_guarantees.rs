@@ -54,6 +54,8 @@ fn a_reply_that_reveals_a_delete_waits_until_it_is_durable() {
         let uncommitted_bytes = server.node.uncommitted_bytes();
         assert_eq!(uncommitted_bytes, 0, "'{}' did not wait", request.escape_ascii());
     }
+
+    server.stop().unwrap();
 }
 
 /// Each way of writing must leave a mark for later readers, and each way of reading must look for
@@ -98,6 +100,8 @@ fn a_read_waits_for_a_write_that_was_made_in_any_way() {
             assert_eq!(node.uncommitted_bytes(), 0, "{read} did not wait for {name}");
         }
     }
+
+    server.stop().unwrap();
 }
 
 /// The error says that another database has a key. A crash must not make that untrue.
@@ -119,6 +123,8 @@ fn a_refused_flushdb_waits_until_the_key_that_it_reveals_is_durable() {
     connection.assert_reply(encode_pipeline("EXEC"), "-ERR FLUSHDB is not allowed");
 
     assert_eq!(server.node.uncommitted_bytes(), 0);
+
+    server.stop().unwrap();
 }
 
 /// An operator needs these replies most while the node's disk hangs.
@@ -143,6 +149,8 @@ fn a_reply_to_a_monitoring_request_does_not_wait_for_the_disk() {
         let uncommitted_bytes = server.node.uncommitted_bytes();
         assert!(uncommitted_bytes > 0, "'{}' waited for the disk", request.escape_ascii());
     }
+
+    server.stop().unwrap();
 }
 
 /// The read runs before the disk fails, so only its commit can notice that the value may be lost.
@@ -179,6 +187,9 @@ fn a_read_fails_if_the_disk_then_refuses_what_it_has_seen_but_a_listing_does_not
     RawConnection::connect(port).check("KEYS *; DBSIZE -> ['k']; :1");
     let record = http::request(&mut RawConnection::connect(port), "GET /records/k");
     assert_eq!(record.json()["value_bytes"], VALUE_BYTES);
+
+    // The stop may report the failed disk.
+    let _ = server.stop();
 }
 
 /// A read normally waits for every earlier write to its shard. After the disk has failed, one lost
@@ -201,6 +212,9 @@ fn a_full_disk_still_serves_a_durable_key_to_a_script_and_after_a_watch() {
     assert_eq!(read_in_script(&mut client, "durable"), "v");
     assert_like(read_in_script(&mut client, "lost0"), "CLUSTERDOWN …");
     connection.check("WATCH durable; GET durable -> +OK; 'v'");
+
+    // The stop may report the failed disk.
+    let _ = server.stop();
 }
 
 /// Pipelined requests share one commit. When it fails, the write may or may not be stored, the read

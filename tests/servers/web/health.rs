@@ -7,7 +7,7 @@ use std::thread;
 
 use super::requests::{NO_VALUE_ETAG, PUT_HEAD, etag_of, read_status};
 use crate::common::{
-    Node, RawConnection, WAIT_TIMEOUT, assert_like, http, serve_in_process, start_and_connect,
+    Node, RawConnection, WAIT_TIMEOUT, assert_like, http, start_and_connect, start_in_process,
     wait_until, wait_until_ready,
 };
 
@@ -73,7 +73,7 @@ fn a_node_is_not_ready_until_its_seeds_have_answered_or_failed() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let seed_address = listener.local_addr().unwrap().to_string();
     let starting = thread::spawn(|| {
-        serve_in_process(|configuration| {
+        start_in_process(|configuration| {
             configuration.replication.seeds = vec![seed_address];
             configuration.limits.seeds_timeout = 2 * WAIT_TIMEOUT;
             configuration.limits.link_reply_timeout = 2 * WAIT_TIMEOUT;
@@ -100,8 +100,10 @@ fn a_node_is_not_ready_until_its_seeds_have_answered_or_failed() {
     wait_until("the node is ready without its seed", || {
         http::request(&mut monitor, "GET /readyz").text() == "ready\n"
     });
-    let announced_port = starting.join().unwrap();
-    assert_eq!(announced_port, port);
+    let server = starting.join().unwrap();
+    assert_eq!(server.address.port(), port);
+
+    server.stop().unwrap();
 }
 
 #[test]
