@@ -9,6 +9,14 @@
 //! | a directory | a thread for each connection; a write waits until two of three logs have it |
 //!
 //! The third is the least that consensus must do. Two of its logs are behind sockets.
+//!
+//! `compare_with_redis.sh baseline` runs the first two. Without pipelines, or with 500 connections,
+//! the first is hardly faster than the real server. So the time goes into threads and sockets, and
+//! faster commands would not help.
+//!
+//! The second shows that few threads would help with many connections. It spins while it is idle,
+//! because `std` has no `epoll`, but a real design need not: a pool could take over only the busy
+//! connections. The server has no such pool because it would add a second path for requests.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Result, Write};
