@@ -4,6 +4,12 @@
 //!   round, and when only an expiry is updated. An idle cluster exchanges almost nothing.
 //! - A peer that is down or silent does not slow clients down, and costs a bounded amount of
 //!   memory.
+//!
+//! A peer that has missed changes to 100 keys out of a million catches up with about 120 KB:
+//!
+//! ```text
+//! cargo test --release --test replication_cost a_million_keys -- --ignored --nocapture
+//! ```
 
 #[path = "../common/mod.rs"]
 mod common;
