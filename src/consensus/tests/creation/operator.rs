@@ -110,7 +110,7 @@ impl Operator {
 
     /// Replaces the first node while no other node can warn it.
     fn replace_first_unnoticed(&mut self) {
-        let silence = self.site.pick(&[Action::Kill, Action::Pause]);
+        let silence = self.site.pick::<fn(usize) -> Action>(&[Action::Kill, Action::Pause]);
         for other in FIRST + 1..MACHINES.end {
             self.site.run(silence(other));
         }
