@@ -20,6 +20,9 @@ use crate::consensus::links::Links;
 use crate::raft::Replica;
 use crate::raft::membership_change::LOST_MAJORITY_ADVICE;
 
+/// Replaces advice about the network while fault injection on this node explains the symptom.
+const PARTITION_ADVICE: &str = "This node is simulating a partition; run HEAL on it";
+
 /// The kind of request that is refused, which decides how the error message ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RefusedRequest {
@@ -112,14 +115,22 @@ impl Refusals {
         // Collect these first: their locks must not be taken while the replica is locked.
         let connected = self.links.connected_ids();
         let own_address = self.links.advertised_address();
+        let has_partition = self.links.has_partition();
 
-        self.driver.inspect_replica(|replica| diagnose(replica, &connected, &own_address))
+        self.driver
+            .inspect_replica(|replica| diagnose(replica, &connected, &own_address, has_partition))
     }
 
     /// Adds the way out to `reason`, if this node has lost its majority. The errors for reads and
     /// writes leave that out, because only an operator can act on it.
     pub(crate) fn with_advice(&self, reason: String) -> String {
-        if self.has_lost_majority() { format!("{reason}. {LOST_MAJORITY_ADVICE}") } else { reason }
+        if !self.has_lost_majority() {
+            return reason;
+        }
+
+        let advice =
+            if self.links.has_partition() { PARTITION_ADVICE } else { LOST_MAJORITY_ADVICE };
+        format!("{reason}. {advice}")
     }
 
     /// Whether this node is a working member that follows no leader, and reaches too few voters.
@@ -143,7 +154,12 @@ impl Refusals {
 
 /// Returns the most specific explanation of why `replica` cannot serve requests. `connected` holds
 /// the peers to which this node has a working link.
-fn diagnose(replica: &Replica, connected: &BTreeSet<NodeId>, own_address: &str) -> String {
+fn diagnose(
+    replica: &Replica,
+    connected: &BTreeSet<NodeId>,
+    own_address: &str,
+    has_partition: bool,
+) -> String {
     let members = replica.members();
 
     // First, the problems of this node itself.
@@ -219,10 +235,14 @@ fn diagnose(replica: &Replica, connected: &BTreeSet<NodeId>, own_address: &str) 
                 case an existing cluster connects to it; retry shortly"
             .into();
     }
+
+    let symptom = "no leader: an election may be in progress; retry shortly, or use another node";
+    if has_partition {
+        return format!("{symptom}. {PARTITION_ADVICE}");
+    }
     format!(
-        "no leader: an election may be in progress; retry shortly, or use another node. If this \
-         persists, check that this node can reach the leader, and that the leader can reach this \
-         node at {own_address} (--advertise)"
+        "{symptom}. If this persists, check that this node can reach the leader, and that the \
+         leader can reach this node at {own_address} (--advertise)"
     )
 }
 

@@ -60,6 +60,11 @@ impl MemberList {
         Ok(members)
     }
 
+    /// Returns whether this node is partitioned from any peer.
+    pub(crate) fn has_partition(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
     /// Returns whether this node is partitioned from the node with this id or at this address.
     pub fn is_partitioned(&self, id: Option<NodeId>, address: &str) -> bool {
         self.partitions.contains(ALL_PEERS)

@@ -56,7 +56,7 @@ impl SilentCuts {
         self.has_any.store(false, Ordering::Relaxed);
     }
 
-    pub(in crate::peers) fn has_any(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
     }
 

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use kvstore::client::{Client, SILENCE_TIMEOUT};
 
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, assert_like, assert_within,
-    encode_pipeline, http, poll, query, replication_number, wait_for_field, wait_for_reply,
-    wait_for_text, wait_until,
+    FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, assert_has, assert_lacks_message,
+    assert_like, assert_ok, assert_within, encode_pipeline, http, poll, query, readiness,
+    replication_number, wait_for_field, wait_for_reply, wait_for_text, wait_until,
+    wait_until_not_ready,
 };
 
 /// When the leader's process dies, the operating system closes its connections. The followers
@@ -182,4 +183,36 @@ fn a_leader_reports_how_many_members_are_unresponsive() {
     // gives the same reply later, when its links have timed out.
     let refusal = "CLUSTERDOWN no leader: 1 of 3 voters answer, 2 are needed";
     wait_for_reply(&cluster[leader], "GET name", refusal);
+}
+
+/// `PARTITION` explains why the node has no leader. Recovering with `--force-new-cluster` would
+/// create a second cluster beside a healthy one.
+#[test]
+fn a_node_that_has_cut_its_own_links_advises_healing_them() {
+    // Only the first node has a short timeout, so that a busy machine elects no other leader.
+    let patient_node = || Node::raft().with(&["--election-timeout=10000", FAULT_INJECTION]);
+    let nodes = [Node::raft().with(&[FAST_ELECTIONS]), patient_node(), patient_node()];
+    let mut cluster = RaftCluster::from_nodes(nodes);
+    let [leader, follower, other_follower] = [0, 1, 2];
+
+    // The follower still reaches a majority, but not the leader.
+    assert_ok(&cluster[follower], &format!("PARTITION {}", cluster[leader].address()));
+    let reason = wait_until_not_ready(&cluster[follower], "an election may be in progress");
+    assert_has(&reason, "run HEAL");
+    assert_lacks_message(&reason, "src/consensus", "--advertise");
+
+    assert_ok(&cluster[follower], "PARTITION *");
+    let reason = wait_until_not_ready(&cluster[follower], "1 of 3 voters answer");
+    assert_has(&reason, "run HEAL");
+    assert_lacks_message(&reason, "src/raft", "--force-new-cluster");
+
+    // If the majority turns out to be gone after all, the usual advice returns at once.
+    cluster[leader].kill();
+    cluster[other_follower].kill();
+    assert_ok(&cluster[follower], "HEAL");
+    assert_has(readiness(&cluster[follower]), "--force-new-cluster");
+
+    // A silent cut, which the web pages make, is a simulated partition too.
+    http::check(cluster[follower].port, "POST /links/*/silence -> 204");
+    assert_has(readiness(&cluster[follower]), "run HEAL");
 }
