@@ -53,7 +53,7 @@ function findWhetherTimersTied({ port, injections, deadlinesUs }) {
 function describeRefusal(campaign, victory) {
   const refusal = campaign.find(event => {
     const isRefusal = event.kind === "sent" && event.rpc === "pre-vote" && event.reply === "denied";
-    return isRefusal && event.port === victory.port && event.reply_term < event.term;
+    return isRefusal && event.port === victory.port && !isDenialOfOldTerm(event);
   });
   if (refusal === undefined) {
     return "";
