@@ -69,7 +69,9 @@ impl SecondClusterGuard {
         // A present or removed member is no evidence of data loss, because this node remembers it.
         // It can be in another cluster after a restart with `--force-new-cluster`.
         let members = self.driver.members();
-        if members.nodes.contains_key(&peer.node_id) || members.removed.contains(&peer.node_id) {
+        let is_member = members.nodes.contains_key(&peer.node_id);
+        let was_member = members.removed.contains(&peer.node_id);
+        if is_member || was_member {
             return;
         }
 

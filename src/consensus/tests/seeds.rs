@@ -217,7 +217,10 @@ fn a_lone_creator_heeds_the_warning_of_a_node_that_it_has_met() {
 /// The sender was restarted with `--force-new-cluster`, and looks for one of its new members.
 #[test]
 fn a_creator_ignores_the_warning_of_a_present_or_removed_member() {
-    let (present, removed, stranger) = (2, 3, 4);
+    let present = 2;
+    let removed = 3;
+    let stranger = 4;
+
     for (sender, is_heeded) in [(present, false), (removed, false), (stranger, true)] {
         let consensus = start_listening();
         let mut members = Membership::with_voters(OWN_ID, &[(OWN_ID, "h:1"), (present, "h:2")]);

@@ -193,7 +193,9 @@ fn a_node_that_has_cut_its_own_links_advises_healing_them() {
     let patient_node = || Node::raft().with(&["--election-timeout=10000", FAULT_INJECTION]);
     let nodes = [Node::raft().with(&[FAST_ELECTIONS]), patient_node(), patient_node()];
     let mut cluster = RaftCluster::from_nodes(nodes);
-    let [leader, follower, other_follower] = [0, 1, 2];
+    let leader = 0;
+    let follower = 1;
+    let other_follower = 2;
 
     // The follower still reaches a majority, but not the leader.
     assert_ok(&cluster[follower], &format!("PARTITION {}", cluster[leader].address()));
