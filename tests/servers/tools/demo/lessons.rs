@@ -368,7 +368,9 @@ fn check_verdict_for_a_surviving_entry(browser: &Browser) {
 
 fn check_end_of_labs(browser: &Browser) {
     press_guide_button(browser, "See the summary");
-    browser.wait_until("document.querySelector('#next-lesson a').checkVisibility()");
+    browser.wait_until("byId('next-lesson').checkVisibility()");
+    assert_has(browser.text("#next-lesson"), "src/book/build.sh --open");
+    assert_fits_without_scrolling(browser);
     assert_eq!(browser.eval("byId('guide-points').children.length"), 1, "one lab was done");
 
     // The lab's election has nothing to do with this fault.
