@@ -23,7 +23,8 @@ use super::{
     wait_until, wait_until_ready,
 };
 
-/// An election timeout that keeps failovers short, but is still long enough for a busy machine.
+/// An election timeout that keeps failovers short. On a busy machine, the leader may step down at
+/// any time, so a test that cannot cope with that needs [`RaftCluster::start_patient`].
 pub const FAST_ELECTIONS: &str = "--election-timeout=300";
 
 /// The longest request timeout.
@@ -32,7 +33,7 @@ const PATIENT_REQUESTS: &str = "--request-timeout=60";
 /// The size of each node's [`Tmpfs`]. It fits the longest log and the snapshot that replaces it.
 const DISK_MIB: u32 = 256;
 
-/// The nodes of one Raft cluster. The first node founds it, and is the seed of the others.
+/// The nodes of one Raft cluster. The first node creates it, and is a seed of the others.
 pub struct RaftCluster {
     pub nodes: Vec<Node>,
 }
@@ -43,19 +44,26 @@ impl RaftCluster {
         RaftCluster::from_nodes((0..count).map(|_| Node::raft().with(options)))
     }
 
-    /// Starts a cluster in which a busy machine causes no election, because the followers wait for
-    /// `election_timeout`. Requests wait for up to a minute. The first node is the leader.
+    /// Starts a cluster in which a busy machine causes no election, because every node waits for
+    /// `election_timeout`. That includes the leader, which steps down if its followers are silent
+    /// for too long. Requests wait for up to a minute. The first node is the leader.
     pub fn start_patient(count: usize, election_timeout: Duration) -> RaftCluster {
-        let patience = format!("--election-timeout={}", election_timeout.as_millis());
-        let patient_node = || Node::raft().with(&[&patience, PATIENT_REQUESTS]);
+        let timeout = format!("--election-timeout={}", election_timeout.as_millis());
+        RaftCluster::start_together(count, &[&timeout, PATIENT_REQUESTS])
+    }
 
-        // The founder waits for three timeouts before it leads, so it gets a short one, though only
-        // until its first restart.
-        let mut nodes = vec![Node::raft().with(&[FAST_ELECTIONS, PATIENT_REQUESTS])];
-        nodes.extend((1..count).map(|_| patient_node()));
+    /// Starts [`RaftCluster::founders`], and waits until all are ready. They elect the first node
+    /// at once, however long their election timeout is.
+    pub fn start_together(count: usize, options: &[&str]) -> RaftCluster {
+        assert!(count > 1, "a lone node waits for three timeouts: use `RaftCluster::start`");
+        let mut cluster = RaftCluster::founders(count, options);
 
-        let mut cluster = RaftCluster::from_nodes(nodes);
-        cluster[0].options = patient_node().options.clone();
+        // The founder with the lowest address creates the cluster.
+        cluster.nodes.sort_by_key(|node| node.port);
+        cluster.start_stopped();
+
+        cluster.wait_until_ready();
+        cluster.wait_until_converged();
         cluster
     }
 

@@ -4,8 +4,8 @@
 use kvstore::store::databases::stored_key;
 
 use crate::common::{
-    Node, RaftCluster, Server, assert_like, encode_pipeline, http, start_in_memory, test_cases,
-    wait_until, wait_until_ready,
+    Node, RaftCluster, Server, WAIT_TIMEOUT, assert_like, encode_pipeline, http, start_in_memory,
+    test_cases, wait_until, wait_until_ready,
 };
 
 #[test]
@@ -69,7 +69,7 @@ fn transactions_and_locks_stay_in_their_database() {
 
 #[test]
 fn both_replication_modes_replicate_all_databases() {
-    let raft = RaftCluster::start(2, &[]);
+    let raft = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let eventual = start_in_memory::<2>(&[]);
 
     for nodes in [&raft.nodes[..], &eventual[..]] {
@@ -88,7 +88,7 @@ fn both_replication_modes_replicate_all_databases() {
 /// Applications read the empty key, and delete it together with other keys.
 #[test]
 fn the_empty_key_is_an_ordinary_key() {
-    let cluster = RaftCluster::start(2, &[]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let alone = Node::memory().start();
 
     for node in [&cluster[0], &cluster[1], &alone] {

@@ -21,7 +21,7 @@ fn with_raft_a_value_expires_on_every_node_at_once_and_a_lock_is_free_again() {
     // Long enough that the lock outlives the pipeline that takes it, even on a busy machine.
     const LOCK_TTL_MS: u64 = 1_000;
 
-    let cluster = RaftCluster::start(3, &[]);
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
 
     for node in [&cluster[cluster.leader()], &cluster[cluster.follower()]] {
         let lock_for_me = format!("SET lock me NX PX {LOCK_TTL_MS}");
@@ -52,7 +52,7 @@ fn with_raft_a_value_expires_on_every_node_at_once_and_a_lock_is_free_again() {
 /// where a listing finds them.
 #[test]
 fn raft_lists_no_key_that_a_read_would_find_expired() {
-    let cluster = RaftCluster::start(2, &[]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let listings = [("KEYS *", "['lasting']"), ("SCAN 0 COUNT 9999", "['0', ['lasting']]")];
 
     for node in cluster.running() {

@@ -2,7 +2,7 @@
 //! it to a real Redis, and `releases::mixed_versions` to a cluster whose leader does not know it.
 
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, RawConnection, assert_like, start_linked, under_load,
+    Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_like, start_linked, under_load,
 };
 
 const REPLIES: &str = "
@@ -34,7 +34,7 @@ const REPLIES: &str = "
 #[test]
 fn a_single_node_and_every_raft_node_reply_alike() {
     let alone = Node::memory().start();
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS, "--fsync=never"]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
 
     for node in [&alone, &cluster[0], &cluster[1]] {
         node.connect().check(REPLIES);
@@ -120,7 +120,7 @@ fn an_eventual_node_with_peers_refuses_and_says_why() {
 fn a_connection_that_allows_stale_reads_still_finds_a_new_key() {
     const ROUNDS: usize = 30;
 
-    let cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=never"]);
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     let mut writer = cluster[0].connect();
     let mut renamer = cluster[1].connect();
     renamer.check("READONLY -> +OK");
@@ -163,7 +163,7 @@ fn concurrent_renames_lose_no_increment_on_a_single_node() {
 
 #[test]
 fn concurrent_renames_lose_no_increment_in_raft_mode() {
-    let cluster = RaftCluster::start(3, &[FAST_ELECTIONS, "--fsync=never"]);
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     check_no_increment_is_lost([&cluster[0], &cluster[1], &cluster[2]], 100);
 }
 

@@ -9,9 +9,9 @@ use kvstore::random::Random;
 use redis::Commands;
 
 use crate::common::{
-    FAST_ELECTIONS, MIB, Node, RaftCluster, Redis, Server, assert_has, client, client_script,
-    expect_ok, format_reply, have, have_client, have_library, node_js, pick, poll, python, require,
-    split_byte_args, start_and_connect, with_timeout,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, Redis, Server, WAIT_TIMEOUT, assert_has, client,
+    client_script, expect_ok, format_reply, have, have_client, have_library, node_js, pick, poll,
+    python, require, split_byte_args, start_and_connect, with_timeout,
 };
 
 /// The commands for the comparison with Redis. `$kept`, `$gone`, `$key` and `$value` are replaced
@@ -34,7 +34,7 @@ const COMMANDS: &str = "\
 
 #[test]
 fn transactions_work_in_resp2_and_resp3() {
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
 
     for node in &cluster.nodes {
         let mut connection = node.connect();
@@ -150,7 +150,7 @@ fn a_client_that_loses_its_connection_does_not_continue_outside_its_transaction(
 #[ignore = "compares with a real Redis"]
 fn replies_match_redis() {
     require!(have("redis-server", "redis-server"));
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS, "--fsync=never"]);
+    let cluster = RaftCluster::start_together(2, &["--election-timeout=60000", "--fsync=never"]);
     let alone = Node::memory().start();
 
     check_two_clients_against_redis([&cluster[0], &cluster[1]]);
@@ -163,7 +163,7 @@ fn default_pipelines_of_client_libraries_work() {
     const PHP_PROBE: &str =
         "require 'Predis/Autoloader.php'; exit(extension_loaded('redis') ? 0 : 1);";
 
-    let cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let alone = Server::start(&[]);
     let ports = [cluster[0].port, cluster[1].port, alone.port];
 

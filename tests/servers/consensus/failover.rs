@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kvstore::client::{Client, SILENCE_TIMEOUT};
 
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, NIL, Node, RaftCluster, assert_has, assert_lacks_message,
+    FAST_ELECTIONS, FAULT_INJECTION, NIL, RaftCluster, assert_has, assert_lacks_message,
     assert_like, assert_ok, assert_within, encode_pipeline, http, poll, query, readiness,
     replication_number, wait_for_field, wait_for_reply, wait_for_text, wait_until,
     wait_until_not_ready,
@@ -96,10 +96,8 @@ fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
 #[test]
 fn a_forwarded_write_without_a_reply_has_an_unknown_outcome() {
     // With its long election timeout, the follower keeps forwarding to the paused leader.
-    let cluster = RaftCluster::from_nodes([
-        Node::raft().with(&[FAST_ELECTIONS]),
-        Node::raft().with(&["--election-timeout=10000", "--request-timeout=1"]),
-    ]);
+    let options = ["--election-timeout=10000", "--request-timeout=1"];
+    let cluster = RaftCluster::start_together(2, &options);
     let leader = &cluster[0];
     let follower = &cluster[1];
 
@@ -189,10 +187,8 @@ fn a_leader_reports_how_many_members_are_unresponsive() {
 /// create a second cluster beside a healthy one.
 #[test]
 fn a_node_that_has_cut_its_own_links_advises_healing_them() {
-    // Only the first node has a short timeout, so that a busy machine elects no other leader.
-    let patient_node = || Node::raft().with(&["--election-timeout=10000", FAULT_INJECTION]);
-    let nodes = [Node::raft().with(&[FAST_ELECTIONS]), patient_node(), patient_node()];
-    let mut cluster = RaftCluster::from_nodes(nodes);
+    let options = ["--election-timeout=10000", FAULT_INJECTION];
+    let mut cluster = RaftCluster::start_together(3, &options);
     let leader = 0;
     let follower = 1;
     let other_follower = 2;

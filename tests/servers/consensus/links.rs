@@ -11,9 +11,9 @@ use kvstore::config::{Configuration, PEER_IDLE_TIMEOUT};
 use kvstore::server::NodeServer;
 
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, RawConnection, free_port, listen, never_reply, open_node,
-    replication_number, wait_for_peers, wait_for_reply, wait_until, wait_until_not_ready,
-    wait_until_ready,
+    FAST_ELECTIONS, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, free_port, listen, never_reply,
+    open_node, replication_number, wait_for_peers, wait_for_reply, wait_until,
+    wait_until_not_ready, wait_until_ready,
 };
 
 /// A node closes a peer's connection when it has been idle for too long. Raft itself gives two
@@ -38,7 +38,7 @@ fn dialing_a_dead_member_does_not_break_other_links() {
     const OBSERVATION_WINDOW: Duration = Duration::from_secs(2);
     const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    let mut cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     cluster[2].kill();
     cluster.leader();
     let mut connection = cluster[1].connect();

@@ -4,8 +4,8 @@ use kvstore::client::encode_request;
 use kvstore::config::VALUE_BYTES_MAX;
 
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, client, http,
-    metric, readiness, wait_until, wait_until_ready,
+    Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, client, http, metric, readiness,
+    wait_until, wait_until_ready,
 };
 
 /// Leader A acknowledges `SET name 2` once B has stored it, while C may still hold 1. If C answered
@@ -13,7 +13,7 @@ use crate::common::{
 /// the leader what is committed, and apply that much of the log.
 #[test]
 fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
-    let cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     let mut connections: Vec<RawConnection> =
         cluster.running().map(|node| node.connect()).collect();
 
@@ -48,8 +48,7 @@ fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
 #[test]
 #[ignore = "sends 64 MiB"]
 fn a_follower_accepts_the_largest_value_within_a_pipeline_in_ci() {
-    // A busy machine needs several seconds to replicate the value.
-    let cluster = RaftCluster::start(2, &["--request-timeout=15"]);
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let follower = &cluster[cluster.follower()];
     let largest_value = vec![b'x'; VALUE_BYTES_MAX];
     let set_largest = encode_request(&[b"SET", b"longest", &largest_value]);
@@ -97,7 +96,6 @@ fn wait_at_a_follower_works_when_the_leader_replies_slowly() {
 #[test]
 fn readiness_and_metrics_show_who_leads() {
     let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
-    cluster.wait_until_ready();
     let leader = cluster.leader();
 
     for (index, node) in cluster.nodes.iter().enumerate() {

@@ -125,7 +125,8 @@ fn a_long_poll_accepts_the_etags_that_proxies_and_curl_send() {
 
 #[test]
 fn with_raft_every_node_reports_every_change_with_the_same_etag() {
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    // A split vote after the kill below costs one such timeout.
+    let mut cluster = RaftCluster::start_patient(3, Duration::from_secs(2));
     let leader = cluster.leader();
     let follower = cluster.follower();
 
@@ -249,7 +250,7 @@ fn a_stopping_follower_replies_to_all_long_polls() {
     // The exit races with the replies, so a single stop could pass by luck.
     const STOP_COUNT: usize = 12;
 
-    let mut cluster = RaftCluster::start(3, &[FAST_ELECTIONS]);
+    let mut cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     let etag = etag_of(&put(&cluster[0], &[], "v"));
 
     for _ in 0..STOP_COUNT {
