@@ -10,6 +10,7 @@ mod call_tables;
 mod links;
 #[path = "../mutants/mod.rs"]
 mod mutants;
+mod real_raft;
 #[path = "../common/sources.rs"]
 mod sources;
 mod tour;
