@@ -5,7 +5,7 @@
 
 use crate::base::random::Random;
 
-/// The backoff stops at this timeout, unless the configured one is already longer.
+/// The backoff stops at this minimum timeout, unless the configured one is already longer.
 const BACKOFF_TIMEOUT_MS_MAX: u64 = 5_000;
 /// The timeout doubles at most this many times, which keeps the shift from overflowing.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;

@@ -66,8 +66,9 @@ pub struct AppendEntriesReply {
 /// What a follower did with the entries of an AppendEntries request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// The follower's log matches the leader's up to this index, and is durable up to it. The index
-    /// is never beyond the last entry of the request.
+    /// The follower's log matches the leader's up to this index, which is never beyond the last
+    /// entry of the request. At first, the entries may be only in memory. They are on disk once
+    /// [`reply_if_durable`](super::Replica::reply_if_durable) has put this outcome into a reply.
     Accepted(Index),
     /// The follower has no entry at `prev_log`, or one from another term. The two logs may match
     /// below this index.
