@@ -1,7 +1,7 @@
-//! Checks that the tour shows the code as it is.
+//! Checks that the tour and the first three lessons show the code as it is.
 //!
 //! Suppose that someone reorders two steps of a write. The tour would go on explaining the old
-//! order, and its readers would believe it. So each `rust` block of the tour must follow a caption
+//! order, and its readers would believe it. So each `rust` block of a page must follow a caption
 //! that names a file and a function, and its lines must occur in that function, one after the
 //! other. A line `// …` stands for any number of lines. Indentation and blank lines are ignored.
 
@@ -13,7 +13,10 @@ use crate::sources::{find_files, is_identifier_char, is_test_file, read, relativ
 
 const OMISSION: &str = "// …";
 
-/// A `rust` block of the tour.
+/// The lessons that quote their single-file stores.
+const LESSONS: [&str; 3] = ["src/book/first.md", "src/book/second.md", "src/book/third.md"];
+
+/// A `rust` block of the tour or of a lesson.
 struct Excerpt {
     /// The page and the line at which the block begins.
     location: String,
@@ -75,11 +78,14 @@ fn tour_pages() -> Vec<PathBuf> {
     pages
 }
 
-/// Returns the excerpts of all pages of the tour.
-fn tour_excerpts() -> Vec<Excerpt> {
+/// Returns the excerpts of the tour and of the lessons.
+fn all_excerpts() -> Vec<Excerpt> {
     let mut excerpts = Vec::new();
     for page in tour_pages() {
         excerpts.extend(parse_excerpts(&relative_path(&page), &read(&page)));
+    }
+    for lesson in LESSONS {
+        excerpts.extend(parse_excerpts(lesson, &read(lesson)));
     }
     excerpts
 }
@@ -118,7 +124,7 @@ fn parse_caption(line: &str) -> Option<(&str, &str)> {
 
 #[test]
 fn every_excerpt_matches_its_function() {
-    let excerpts = tour_excerpts();
+    let excerpts = all_excerpts();
     assert!(excerpts.len() > 20, "only {} excerpts were found", excerpts.len());
 
     let mut mismatches = Vec::new();
@@ -128,7 +134,7 @@ fn every_excerpt_matches_its_function() {
         }
     }
 
-    assert!(mismatches.is_empty(), "update the tour:\n{}", mismatches.join("\n"));
+    assert!(mismatches.is_empty(), "update these excerpts:\n{}", mismatches.join("\n"));
 }
 
 /// Checks an excerpt of an imaginary function, which calls `lock`, `append` and `store`.
