@@ -355,7 +355,7 @@ pub(super) fn is_node_specific(name: &str) -> bool {
 }
 
 /// Returns whether the message of an error reply says that the write may have been executed.
-pub(super) fn is_outcome_unknown(message: &str) -> bool {
+pub(crate) fn is_outcome_unknown(message: &str) -> bool {
     message.contains(OUTCOME_UNKNOWN)
 }
 

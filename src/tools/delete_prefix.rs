@@ -7,16 +7,21 @@
 //! The deletion is not atomic. A key that is created while it runs may survive.
 
 use super::backup::export::completeness::check_fully_synced;
-use super::backup::export::reader::{INITIAL_CURSOR, scan_keys};
-use super::common::sources::KeySources;
+use super::backup::export::reader::{INITIAL_CURSOR, PAGE_KEYS, scan_keys};
+use super::common::sources::{KeySource, KeySources};
 use crate::base::error::{Error, Result};
 use crate::base::glob::PATTERN_BYTES_MAX;
 use crate::base::numbers::format_count;
-use crate::client::{Client, Response, with_hint};
+use crate::client::session::is_outcome_unknown;
+use crate::client::{Client, Response, should_try_next_server, with_hint};
 use crate::tools::common::missing_keys::MissingKeys;
 
 /// The most bytes of a prefix that fit into a pattern, if each is escaped and a `*` follows.
 const PATTERN_PREFIX_BYTES_MAX: usize = (PATTERN_BYTES_MAX - 1) / 2;
+
+/// The most bytes of keys in one `DEL`. A page of the longest keys would exceed a server's limit
+/// for an atomic request.
+const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// Deletes the keys of the selected database that begin with `prefix`, and returns their number.
 ///
@@ -56,23 +61,24 @@ impl PrefixDeletion<'_> {
         let mut gaps = Vec::new();
         for server in &mut sources.servers {
             gaps.extend(check_fully_synced(&mut server.client)?);
-            self.delete_on_server(&mut server.client)?;
+            self.delete_on_server(server)?;
         }
 
         gaps.extend(sources.find_gaps()?);
         Ok(gaps)
     }
 
-    fn delete_on_server(&mut self, client: &mut Client) -> Result<()> {
+    fn delete_on_server(&mut self, server: &mut KeySource) -> Result<()> {
         let pattern = prefix_pattern(self.prefix);
         let mut cursor = INITIAL_CURSOR.to_vec();
 
         loop {
-            let mut page = scan_keys(client, &cursor, Some(&pattern))?;
+            let mut page = scan_keys(&mut server.client, &cursor, PAGE_KEYS, Some(&pattern))?;
 
             // The pattern may have only the start of a long prefix.
             page.keys.retain(|key| key.starts_with(self.prefix));
-            self.delete_keys(client, &page.keys)?;
+            let keys_per_request = choose_keys_per_request(server, &page.keys);
+            self.delete_keys(&mut server.client, &page.keys, keys_per_request)?;
 
             if page.next_cursor == INITIAL_CURSOR {
                 return Ok(());
@@ -81,21 +87,65 @@ impl PrefixDeletion<'_> {
         }
     }
 
-    fn delete_keys(&mut self, client: &mut Client, keys: &[Vec<u8>]) -> Result<()> {
-        // One request for each key, because a Redis Cluster refuses keys of different slots.
-        let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"DEL", &key[..]]).collect();
+    fn delete_keys(
+        &mut self,
+        client: &mut Client,
+        keys: &[Vec<u8>],
+        keys_per_request: usize,
+    ) -> Result<()> {
+        let requests: Vec<Vec<&[u8]>> = keys.chunks(keys_per_request).map(del_request).collect();
+        let replies = client.pipeline(&requests)?;
 
-        for (key, reply) in keys.iter().zip(client.pipeline(&requests)?) {
-            match reply {
-                Response::Integer(count @ 0..=1) => self.deleted += count.unsigned_abs(),
-                Response::Error(code, message) => {
-                    self.refused.add_refused(key, with_hint(&code, &message))
-                }
-                _ => self.refused.add(key, "unexpected reply to DEL".into()),
+        for (keys, reply) in keys.chunks(keys_per_request).zip(replies) {
+            if keys.len() > 1 && may_be_about_one_key(&reply) {
+                self.delete_keys(client, keys, 1)?;
+            } else {
+                self.count_result(keys, reply);
             }
         }
         Ok(())
     }
+
+    /// Counts what has happened to the `keys` of one `DEL`.
+    fn count_result(&mut self, keys: &[Vec<u8>], reply: Response) {
+        let reason = match reply {
+            Response::Integer(count @ 0..) if count <= keys.len() as i64 => {
+                self.deleted += count.unsigned_abs();
+                return;
+            }
+            Response::Error(code, message) => with_hint(&code, &message),
+            _ => "unexpected reply to DEL".to_string(),
+        };
+
+        for key in keys {
+            self.refused.add_refused(key, reason.clone());
+        }
+    }
+}
+
+/// Returns how many of `keys` one `DEL` may have. The more the better, because a Raft follower
+/// waits for its leader once for each `DEL`, even in a pipeline.
+fn choose_keys_per_request(server: &KeySource, keys: &[Vec<u8>]) -> usize {
+    // A Redis Cluster refuses a request whose keys are in different slots.
+    if server.is_sharded() {
+        return 1;
+    }
+
+    let longest_key_bytes = keys.iter().map(Vec::len).max().unwrap_or(0);
+    REQUEST_BYTES_MAX / longest_key_bytes.clamp(1, REQUEST_BYTES_MAX)
+}
+
+fn del_request(keys: &[Vec<u8>]) -> Vec<&[u8]> {
+    let mut request: Vec<&[u8]> = vec![b"DEL"];
+    request.extend(keys.iter().map(Vec::as_slice));
+    request
+}
+
+/// Returns whether `reply` refuses a `DEL` whose other keys the server might delete. An ACL can
+/// protect a single key, for example.
+fn may_be_about_one_key(reply: &Response) -> bool {
+    let Response::Error(_, message) = reply else { return false };
+    !should_try_next_server(reply) && !is_outcome_unknown(message)
 }
 
 /// Returns a glob pattern that matches at least the keys that begin with `prefix`.

@@ -33,7 +33,7 @@ use crate::tools::common::server_info::{default_info, info_field, is_ok, request
 use crate::tools::shell::print_stderr;
 
 /// A batch of `SET` requests is sent as one pipeline when it reaches either of these sizes.
-const BATCH_KEYS: usize = 100;
+const BATCH_KEYS: usize = 1_000;
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// A value with less time to live counts as expired, because it could expire on its way to the
@@ -135,6 +135,8 @@ pub(in crate::tools) struct Restore {
     batch: Vec<OwnedRequest>,
     batch_bytes: usize,
 
+    /// Whether the batch belongs to a backup, and not to a bulk load.
+    is_in_backup: bool,
     /// The database that was selected when the current backup began.
     original_database: u32,
     /// Why the backup's latest `SELECT` was not executed. The keys that follow are not sent,
@@ -164,6 +166,7 @@ impl Restore {
         self.target(client)?;
 
         self.has_begun = true;
+        self.is_in_backup = true;
         self.original_database = client.session().database();
         Ok(())
     }
@@ -179,8 +182,6 @@ impl Restore {
                 self.select_database(client, &request[1])?;
             } else if let Some(reason) = &self.select_error {
                 self.missing.add(key_of(&request), reason.clone());
-            } else if self.target(client)?.has_expired(&request) {
-                self.expired += 1;
             } else {
                 self.add_key(client, request)?;
             }
@@ -192,6 +193,7 @@ impl Restore {
     pub(in crate::tools) fn end_backup(&mut self, client: &mut Client) -> Result<()> {
         self.confirm(client)?;
 
+        self.is_in_backup = false;
         self.select_error = None;
         if client.session().database() != self.original_database {
             request_ok(client, &[b"SELECT", self.original_database.to_string().as_bytes()])?;
@@ -227,8 +229,7 @@ impl Restore {
 
     /// Sends the batch, and counts the results.
     pub(in crate::tools) fn flush(&mut self, client: &mut Client) -> Result<()> {
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
+        let batch = self.take_batch();
         if batch.is_empty() {
             return Ok(());
         }
@@ -256,6 +257,22 @@ impl Restore {
             self.count_results(client, keys, refusals, &exists_reply)?;
         }
         Ok(())
+    }
+
+    /// Empties the batch, and returns the requests to send. Expired values are left out only now,
+    /// because a slow pipe can take long to fill a batch.
+    fn take_batch(&mut self) -> Vec<OwnedRequest> {
+        let mut batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+
+        if self.is_in_backup
+            && let Some(target) = &self.target
+        {
+            let queued_count = batch.len();
+            batch.retain(|request| !target.has_expired(request));
+            self.expired += (queued_count - batch.len()) as u64;
+        }
+        batch
     }
 
     /// Counts what has happened to the `keys` of one `EXISTS`. `refusals` has an item for each key.

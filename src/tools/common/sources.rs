@@ -105,6 +105,11 @@ impl KeySource {
         KeySource { client, restart_detector, master: None }
     }
 
+    /// Returns whether this is a master of a Redis or Valkey Cluster.
+    pub(in crate::tools) fn is_sharded(&self) -> bool {
+        self.master.is_some()
+    }
+
     fn open_master(seed: &Client, address: &str) -> Result<KeySource> {
         let mut client = seed.connect_sibling(address)?;
         let server_info = default_info(&mut client)?;

@@ -115,12 +115,18 @@ fn a_restore_waits_only_once_for_a_cluster_that_is_down() {
     assert_eq!(late_counter.count_refusals(), 1);
 }
 
-/// The `DEL` after the refused one is executed twice, and finds its key only the first time.
+/// The first server takes only one key at a time. The `DEL` after the one for which it has no
+/// leader is executed twice, and finds its key only the first time.
 #[test]
 fn deleting_by_prefix_fails_over_and_counts_each_key_once() {
     for refused in ["DEL k1", "DEL k2"] {
         let (server, mut connection) = start_and_connect(&[]);
-        let first = RefusingProxy::start(&server, refused, NO_LEADER);
+        let leaderless = RefusingProxy::start(&server, refused, NO_LEADER);
+        let first = RefusingProxy::start_in_front_of(
+            &leaderless.address,
+            "DEL k1 k2|DEL k2 k1",
+            "-CROSSSLOT no",
+        );
         connection.check("MSET k1 v k2 v -> +OK");
 
         let args =
@@ -128,6 +134,7 @@ fn deleting_by_prefix_fails_over_and_counts_each_key_once() {
         let output = run(&mut kvstore(args), "");
 
         assert_eq!(output.success().trim(), "2");
+        assert_eq!(first.count_refusals(), 1);
         connection.check("DBSIZE -> :0");
     }
 }

@@ -150,7 +150,7 @@ fn one_expiring_value_does_not_cost_an_export_a_round_trip_per_key() {
 
     // The lower bound shows that the counter sees the export's reads at all.
     let batches = replication_number(follower, "raft_forwarded_reads") - batches_before;
-    assert!((10..100).contains(&batches), "{batches} batches for 1,001 keys");
+    assert!((2..100).contains(&batches), "{batches} batches for 1,001 keys");
 }
 
 #[test]

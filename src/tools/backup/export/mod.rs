@@ -22,11 +22,12 @@
 //! In Raft mode, a node that has no leader refuses reads. `--stale` exports its local copy anyway,
 //! which is how to save the data after a majority of the nodes is lost for good.
 //!
-//! This file writes the stream, `reader` and `redis_reader` fetch the keys and values, and
-//! `completeness` checks whether the node has all of the cluster's data in the first place.
+//! This file writes the stream. `reader` and `redis_reader` fetch the keys and values, and `groups`
+//! decides how many at once. `completeness` checks whether the node has the cluster's data at all.
 //! `src/tools/common/sources.rs` finds the servers to read.
 
 pub(in crate::tools) mod completeness;
+mod groups;
 pub(in crate::tools) mod reader;
 mod redis_reader;
 
@@ -40,10 +41,13 @@ use crate::client::Client;
 use crate::config::options::ExportOptions;
 use crate::tools::backup::{BackupWriter, PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMARY_SUFFIX};
 use crate::tools::common::missing_keys::MissingKeys;
-use crate::tools::common::server_info::{EvictionCounter, info, info_field, request_ok};
+use crate::tools::common::server_info::{
+    EvictionCounter, info, info_field, request_ok, room_before_eviction,
+};
 use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
 use completeness::{check_fully_synced, check_log_applied};
+use groups::ReadLimits;
 use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases, scan_keys};
 
 const OUTPUT_BUFFER_BYTES: usize = 1 << 20;
@@ -203,28 +207,39 @@ impl Exporter {
     fn write_selected_database(&mut self, client: &mut Client) -> Result<()> {
         let mut reader = ValueReader::default();
         let mut cursor = INITIAL_CURSOR.to_vec();
+        let mut room = room_before_eviction(client)?;
         loop {
-            let page = scan_keys(client, &cursor, None)?;
-            let values = reader.read(client, &page.keys)?;
-
-            for (key, fetched) in page.keys.iter().zip(values) {
-                match fetched {
-                    FetchedValue::Found { value, expires_at_ms } => {
-                        self.backup.write_key(key, &value, expires_at_ms).map_err(write_error)?;
-                    }
-                    FetchedValue::Absent => {}
-                    FetchedValue::Refused { reason } => {
-                        self.unreadable_keys.add_refused(key, reason)
-                    }
-                }
+            let limits = ReadLimits::new(room);
+            let page = scan_keys(client, &cursor, limits.page_keys, None)?;
+            for keys in limits.split_page(client, &page.keys)? {
+                let values = reader.read(client, keys)?;
+                self.write_values(keys, values)?;
+                self.report_progress()?;
             }
-            self.report_progress()?;
 
             if page.next_cursor == INITIAL_CURSOR {
                 return Ok(());
             }
             cursor = page.next_cursor;
+
+            // Other clients may be filling a cache.
+            if room.is_some() {
+                room = room_before_eviction(client)?;
+            }
         }
+    }
+
+    fn write_values(&mut self, keys: &[Vec<u8>], values: Vec<FetchedValue>) -> Result<()> {
+        for (key, fetched) in keys.iter().zip(values) {
+            match fetched {
+                FetchedValue::Found { value, expires_at_ms } => {
+                    self.backup.write_key(key, &value, expires_at_ms).map_err(write_error)?;
+                }
+                FetchedValue::Absent => {}
+                FetchedValue::Refused { reason } => self.unreadable_keys.add_refused(key, reason),
+            }
+        }
+        Ok(())
     }
 
     /// Prints the number of keys written so far, unless the last report is still recent.

@@ -6,15 +6,15 @@
 
 use std::slice;
 
-use super::redis_reader::RedisReader;
+use super::redis_reader::read_from_redis;
 use crate::base::error::{Error, Result};
 use crate::client::scan::parse_page;
 use crate::client::{Client, Response};
 use crate::command::UNKNOWN_COMMAND;
 use crate::tools::common::server_info::info;
 
-/// The number of keys to ask for in each `SCAN`. Their values are all in memory at the same time.
-const SCAN_COUNT: &[u8] = b"100";
+/// The usual number of keys to ask for in each `SCAN`.
+pub(crate) const PAGE_KEYS: usize = 1_000;
 
 /// The cursor with which a `SCAN` begins, and which the server returns when the scan is complete.
 pub(crate) const INITIAL_CURSOR: &[u8] = b"0";
@@ -48,14 +48,16 @@ pub(crate) struct ScannedKeys {
     pub(crate) keys: Vec<Vec<u8>>,
 }
 
-/// Lists the next keys of the selected database, starting at `cursor`. With a glob `pattern`, lists
-/// only the keys that match it.
+/// Lists about `count` keys of the selected database, starting at `cursor`. With a glob `pattern`,
+/// leaves out the keys that do not match it.
 pub(crate) fn scan_keys(
     client: &mut Client,
     cursor: &[u8],
+    count: usize,
     pattern: Option<&[u8]>,
 ) -> Result<ScannedKeys> {
-    let mut request: Vec<&[u8]> = vec![b"SCAN", cursor, b"COUNT", SCAN_COUNT];
+    let count = count.to_string();
+    let mut request: Vec<&[u8]> = vec![b"SCAN", cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = pattern {
         request.extend([b"MATCH", pattern]);
     }
@@ -82,7 +84,7 @@ pub(super) enum FetchedValue {
 #[derive(Default)]
 pub(super) struct ValueReader {
     /// Set once the server has rejected `MGETPXAT` as an unknown command.
-    redis: Option<RedisReader>,
+    is_redis: bool,
 }
 
 impl ValueReader {
@@ -95,8 +97,8 @@ impl ValueReader {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(redis) = &self.redis {
-            return redis.read(client, keys);
+        if self.is_redis {
+            return read_from_redis(client, keys);
         }
 
         let mut args: Vec<&[u8]> = vec![b"MGETPXAT"];
@@ -105,7 +107,8 @@ impl ValueReader {
         match client.request(&args)? {
             Response::Array(parts) if parts.len() == 2 * keys.len() => parse_mgetpxat(parts),
             Response::Error(_, reason) if reason.starts_with(UNKNOWN_COMMAND) => {
-                self.redis.insert(RedisReader::new(client)?).read(client, keys)
+                self.is_redis = true;
+                read_from_redis(client, keys)
             }
             Response::Error(_, reason) if keys.len() == 1 => {
                 Ok(vec![FetchedValue::Refused { reason }])

@@ -1,95 +1,19 @@
 //! Reads values and their expiry times from Redis, which has no single command for both.
 //!
-//! Each key is read in a transaction of its own. A Redis that is short of memory needs more care:
-//!
-//! - Replies count towards its `maxmemory` until they are sent. Asking for a hundred large values
-//!   at once would make it evict the very keys that are being exported. So if the server may evict,
-//!   the reader asks for the sizes first, and then for as much at a time as the free memory
-//!   allows.
-//! - It may close a connection whose replies exceed a limit, such as `maxmemory-clients`. `INFO`
-//!   does not show that limit, so a group of values stays small however much memory is free. If the
-//!   connection is closed anyway, the client reconnects, and repeats the requests one at a time.
-//! - If it is full and cannot evict, Redis 7.0 refuses to queue even a read. The reader then reads
-//!   without a transaction.
+//! Each key is read in a transaction of its own. But if Redis 7.0 is full and cannot evict, it
+//! refuses to queue even a read. The keys are then read without a transaction.
 
 use super::reader::{FetchedValue, NO_EXPIRY, NO_SUCH_KEY, unexpected_reply_error};
 use crate::base::error::Result;
 use crate::client::{Client, Response, with_hint};
-use crate::tools::common::server_info::{room_before_eviction, time_ms};
+use crate::tools::common::server_info::time_ms;
 
-/// How many bytes to ask for at once even if the server is full. A larger value is read by itself.
-/// Redis has a buffer of this size for each client anyway.
-const GROUP_BYTES_MIN: u64 = 16 * 1024;
-
-/// How many bytes to ask for at once at most. Larger groups would save few round trips.
-const GROUP_BYTES_MAX: u64 = 1024 * 1024;
-
-/// One group may take the free memory divided by this. Redis needs more memory for a reply than
-/// its length, and other clients need some too.
-const FREE_MEMORY_DIVISOR: u64 = 4;
-
-/// About how many bytes the requests and replies for one key take, apart from the key and its
-/// value.
-const OVERHEAD_BYTES_PER_KEY: u64 = 128;
-
-/// Reads from one Redis or Valkey server.
-pub(super) struct RedisReader {
-    may_evict: bool,
-}
-
-impl RedisReader {
-    pub(super) fn new(client: &mut Client) -> Result<RedisReader> {
-        Ok(RedisReader { may_evict: room_before_eviction(client)?.is_some() })
+/// Reads `keys`, and returns one result for each of them, in the same order.
+pub(super) fn read_from_redis(client: &mut Client, keys: &[Vec<u8>]) -> Result<Vec<FetchedValue>> {
+    match read_in_transactions(client, keys)? {
+        Some(values) => Ok(values),
+        None => read_without_transactions(client, keys),
     }
-
-    /// Reads `keys`, and returns one result for each of them, in the same order.
-    pub(super) fn read(&self, client: &mut Client, keys: &[Vec<u8>]) -> Result<Vec<FetchedValue>> {
-        let groups = if self.may_evict { group_by_size(client, keys)? } else { vec![keys] };
-
-        let mut values = Vec::new();
-        for group in groups {
-            match read_in_transactions(client, group)? {
-                Some(group_values) => values.extend(group_values),
-                None => values.extend(read_without_transactions(client, group)?),
-            }
-        }
-        Ok(values)
-    }
-}
-
-/// Splits `keys` into groups whose values fit into the memory that the server has free now.
-fn group_by_size<'a>(client: &mut Client, keys: &'a [Vec<u8>]) -> Result<Vec<&'a [Vec<u8>]>> {
-    let Some(free_bytes) = room_before_eviction(client)? else { return Ok(vec![keys]) };
-    let group_bytes_max =
-        (free_bytes / FREE_MEMORY_DIVISOR).clamp(GROUP_BYTES_MIN, GROUP_BYTES_MAX);
-
-    let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", &key[..]]).collect();
-    let lengths = client.pipeline(&requests)?;
-
-    let mut groups = Vec::new();
-    let mut group_start = 0;
-    let mut group_bytes = 0;
-    for (index, length) in lengths.into_iter().enumerate() {
-        let value_bytes = match length {
-            Response::Integer(bytes @ 0..) => bytes as u64,
-            // A key that is not a string gets the same short error when it is read.
-            Response::Error(code, _) if code == "WRONGTYPE" => 0,
-            // A value of unknown size is read by itself.
-            _ => group_bytes_max,
-        };
-        let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() as u64 + value_bytes;
-
-        let is_group_empty = index == group_start;
-        if !is_group_empty && bytes > group_bytes_max.saturating_sub(group_bytes) {
-            groups.push(&keys[group_start..index]);
-            group_start = index;
-            group_bytes = 0;
-        }
-        group_bytes += bytes;
-    }
-
-    groups.push(&keys[group_start..]);
-    Ok(groups)
 }
 
 /// Reads `keys` in a pipeline of one transaction per key. Returns `None` if the server has refused

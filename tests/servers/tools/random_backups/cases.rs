@@ -11,6 +11,9 @@ use crate::common::pick;
 /// The prefix to delete. It has every character that is special in a glob pattern.
 pub const PREFIX: &str = "a*[1]?\\ ";
 
+/// How many keys the tools list or restore at once.
+pub const PAGE_KEYS: usize = 1_000;
+
 const HOUR_MS: i64 = 3_600_000;
 pub const DAY_MS: i64 = 24 * HOUR_MS;
 
@@ -79,7 +82,8 @@ impl ServerKind {
 pub enum Shape {
     /// A large database, two small ones, and three with a single key.
     Uneven,
-    /// More keys than fit into one block of a backup, which has no `SELECT`.
+    /// More keys than fit into one block of a backup, which has no `SELECT`. With this store, they
+    /// also exceed a page, a group and a batch.
     OnlyDatabaseZero,
     OnlyAnotherDatabase,
     /// A few values that together exceed the size of a block.
@@ -153,7 +157,7 @@ impl Case {
 
     /// Returns each database with its number of keys.
     fn choose_database_sizes(&self, random: &mut Random) -> Vec<(u8, usize)> {
-        // This store needs hundreds of keys for several pages. The mock's pages are smaller.
+        // This store needs hundreds of keys for several short pages. The mock's are even shorter.
         let has_store = self.source == ServerKind::Store || self.target == ServerKind::Store;
         let many = if has_store { 220 } else { 30 };
         let (large_database, small_database) = pick(random, &[(0, 12), (12, 0)]);
@@ -162,6 +166,7 @@ impl Case {
             Shape::Uneven => {
                 vec![(large_database, many), (small_database, 8), (1, 8), (3, 1), (7, 1), (15, 1)]
             }
+            Shape::OnlyDatabaseZero if has_store => vec![(0, PAGE_KEYS + 50)],
             Shape::OnlyDatabaseZero => vec![(0, 120)],
             Shape::OnlyAnotherDatabase => vec![(3, 10)],
             Shape::LargeValues => vec![(0, 4)],
@@ -176,6 +181,9 @@ impl Case {
         } else if self.source == ServerKind::Cache && random.one_in(6) {
             // Two of these exceed what an export asks a full cache for.
             value.extend(vec![b'x'; 10_000]);
+        } else if self.shape == Shape::OnlyDatabaseZero && self.source == ServerKind::Store {
+            // A page of these exceeds what an export reads at once.
+            value.extend(vec![b'x'; 150]);
         }
 
         // On a real target, a key that expires soon might do so before the test has looked.

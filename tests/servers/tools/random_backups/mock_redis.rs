@@ -130,7 +130,13 @@ impl MockRedis {
                 let existing = keys.filter(|key| process.contents.contains_key(key));
                 Response::Integer(existing.count() as i64)
             }
-            b"DEL" => Response::Integer(process.contents.remove(&key).map_or(0, |_| 1)),
+            b"DEL" => {
+                let count_before = process.contents.len();
+                for name in &request[1..] {
+                    process.contents.remove(&(session.database, name.clone()));
+                }
+                Response::Integer((count_before - process.contents.len()) as i64)
+            }
             _set => {
                 let expires_at_ms = request.get(4).map(|digits| parse_number(digits));
                 if expires_at_ms.is_some_and(|expiry_ms| expiry_ms <= self.time_ms) {
@@ -150,7 +156,7 @@ impl MockRedis {
         if !self.kind.is_cluster() {
             return None;
         }
-        if request[0] == b"EXISTS" && request.len() > 2 {
+        if matches!(&request[0][..], b"EXISTS" | b"DEL") && request.len() > 2 {
             return Some(error_reply("CROSSSLOT", "Keys in request don't hash to the same slot"));
         }
 
@@ -325,8 +331,8 @@ impl Servers for MockRedis {
     fn execute(&mut self, session: &mut Session, request: &Request) -> Response {
         let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
         match args.as_slice() {
-            [b"GET" | b"STRLEN" | b"PTTL" | b"DEL", _]
-            | [b"EXISTS", _, ..]
+            [b"GET" | b"STRLEN" | b"PTTL", _]
+            | [b"EXISTS" | b"DEL", _, ..]
             | [b"SET", _, _]
             | [b"SET", _, _, b"PXAT", _] => self.execute_key_command(session, request),
             [b"SCAN", ..] => self.scan(session, request),

@@ -41,6 +41,7 @@ use kvstore::random::Random;
 use self::cases::{Case, SERVER_KINDS, SHAPES, ServerKind, Shape};
 use self::checks::{Harness, Job, Tool};
 use self::faults::{Fault, FaultPlan, Scenario, Timing, list_scenarios};
+use self::gateway::SeenRequest;
 use crate::common::{have_redis, require, seed_or};
 
 /// Each kind of server is a source and a target twice: see [`Case::generate`].
@@ -112,6 +113,9 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
     coverage.shapes.insert(case.shape);
     coverage.servers.insert(server);
     coverage.rare_states.extend(undisturbed.rare_states);
+    if server == ServerKind::Store && case.shape == Shape::OnlyDatabaseZero {
+        coverage.note_crossed_limits(&undisturbed.requests);
+    }
 
     // The target lacks a database of the backup, so a fault could not make the run any worse.
     if !undisturbed.is_complete {
@@ -164,9 +168,27 @@ enum RareState {
     DatabaseThatTheFirstMasterLacks,
     ExpiredKeyThatTheTargetHas,
     DatabaseThatTheTargetLacks,
+    FullPage,
+    FullGroup,
+    FullBatch,
 }
 
 impl Coverage {
+    /// With one server and one database, only a limit makes a tool repeat these `requests`.
+    fn note_crossed_limits(&mut self, requests: &[SeenRequest]) {
+        let count = |command| requests.iter().filter(|request| request.command == command).count();
+
+        if count("SCAN") > 1 {
+            self.rare_states.insert(RareState::FullPage);
+        }
+        if count("MGETPXAT") > count("SCAN") {
+            self.rare_states.insert(RareState::FullGroup);
+        }
+        if count("EXISTS") > 1 {
+            self.rare_states.insert(RareState::FullBatch);
+        }
+    }
+
     fn find_gaps(&self, tool: Tool) -> Vec<String> {
         let mut gaps = Vec::new();
         for shape in SHAPES {
@@ -190,12 +212,16 @@ impl Coverage {
             Tool::Export => &[
                 RareState::EmptyPageBeforeTheEnd,
                 RareState::RepeatedKey,
+                RareState::FullPage,
+                RareState::FullGroup,
                 RareState::DatabaseThatTheFirstMasterLacks,
             ],
-            Tool::Restore => {
-                &[RareState::ExpiredKeyThatTheTargetHas, RareState::DatabaseThatTheTargetLacks]
-            }
-            Tool::DeletePrefix => &[RareState::EmptyPageBeforeTheEnd],
+            Tool::Restore => &[
+                RareState::ExpiredKeyThatTheTargetHas,
+                RareState::DatabaseThatTheTargetLacks,
+                RareState::FullBatch,
+            ],
+            Tool::DeletePrefix => &[RareState::EmptyPageBeforeTheEnd, RareState::FullPage],
         };
         for state in rare_states {
             if !self.rare_states.contains(state) {

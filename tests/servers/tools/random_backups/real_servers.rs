@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use kvstore::client::{Response, encode_request};
 
-use super::cases::{Contents, Stored, make_partial_copy};
+use super::cases::{Contents, PAGE_KEYS, Stored, make_partial_copy};
 use super::faults::Fault;
 use super::gateway::{Request, Servers, Session, ok_reply, parse_number};
 use crate::common::split_byte_args;
@@ -63,6 +63,12 @@ impl RealStore {
 
 impl Servers for RealStore {
     fn execute(&mut self, session: &mut Session, request: &Request) -> Response {
+        // `COUNT` is only a hint. Short pages let a fault strike in the middle of a small scan.
+        if request[0] == b"SCAN" && self.initial_contents.len() < PAGE_KEYS {
+            let mut shortened = request.clone();
+            shortened[3] = b"100".to_vec();
+            return forward(session, &shortened, self.current_port);
+        }
         forward(session, request, self.current_port)
     }
 

@@ -1,0 +1,149 @@
+//! Decides how many keys an export lists and reads at once.
+//!
+//! Each round trip takes time, so a thousand small values should share one. But a thousand values
+//! of a megabyte each would fill the memory of both the server and the export. Earlier values say
+//! nothing about the next ones. So the export lists a *page* of keys, asks for the sizes of their
+//! values, and then reads and writes one *group* of values at a time.
+//!
+//! A Redis that may evict keys needs smaller groups:
+//!
+//! - Replies count towards its `maxmemory` until they are sent. Asking for a hundred large values
+//!   at once would make it evict the very keys that are being exported.
+//! - It may close a connection whose replies exceed a limit, such as `maxmemory-clients`. `INFO`
+//!   does not show that limit, so a group stays small however much memory is free.
+//!
+//! ## What is left out
+//!
+//! A value can grow after its size was read. The size of the keys does not limit a page.
+
+use super::reader::PAGE_KEYS;
+use crate::base::error::Result;
+use crate::client::{Client, Response};
+
+/// A server that never evicts is asked for this many values at once, whatever their size.
+const GROUP_KEYS_MIN: usize = 100;
+
+/// Its groups take further values up to this size.
+const GROUP_BYTES_MAX: u64 = 256 * 1024;
+
+/// How many bytes to ask a cache for even if it is full. Redis has a buffer of this size for each
+/// client anyway.
+const CACHE_GROUP_BYTES_MIN: u64 = 16 * 1024;
+
+/// How many bytes to ask a cache for at most. Larger groups would save few round trips.
+const CACHE_GROUP_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The size of a page in a cache that is short of memory, because a list of keys is a reply too.
+const FULL_CACHE_PAGE_KEYS: usize = 100;
+
+/// One group may take the free memory divided by this. Redis needs more memory for a reply than
+/// its length, and other clients need some too.
+const FREE_MEMORY_DIVISOR: u64 = 4;
+
+/// About how many bytes the requests and replies for one key take, apart from the key and its
+/// value.
+const OVERHEAD_BYTES_PER_KEY: u64 = 128;
+
+/// The limits for one page and its groups.
+pub(super) struct ReadLimits {
+    pub(super) page_keys: usize,
+    /// A group of this many keys may have any size.
+    group_keys_min: usize,
+    group_bytes_max: u64,
+}
+
+impl ReadLimits {
+    /// `room_before_eviction` is the server's free memory, or `None` if it never evicts.
+    pub(super) fn new(room_before_eviction: Option<u64>) -> ReadLimits {
+        let Some(free_bytes) = room_before_eviction else {
+            return ReadLimits {
+                page_keys: PAGE_KEYS,
+                group_keys_min: GROUP_KEYS_MIN,
+                group_bytes_max: GROUP_BYTES_MAX,
+            };
+        };
+
+        let usable_bytes = free_bytes / FREE_MEMORY_DIVISOR;
+        let is_short_of_memory = usable_bytes < CACHE_GROUP_BYTES_MAX;
+        ReadLimits {
+            page_keys: if is_short_of_memory { FULL_CACHE_PAGE_KEYS } else { PAGE_KEYS },
+            group_keys_min: 1,
+            group_bytes_max: usable_bytes.clamp(CACHE_GROUP_BYTES_MIN, CACHE_GROUP_BYTES_MAX),
+        }
+    }
+
+    /// Splits the `keys` of a page into the groups in which to read their values.
+    pub(super) fn split_page<'a>(
+        &self,
+        client: &mut Client,
+        keys: &'a [Vec<u8>],
+    ) -> Result<Vec<&'a [Vec<u8>]>> {
+        if keys.len() <= self.group_keys_min {
+            return Ok(vec![keys]);
+        }
+
+        let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", &key[..]]).collect();
+        let lengths = client.pipeline(&requests)?;
+        Ok(self.split_by_length(keys, &lengths))
+    }
+
+    /// `lengths` has the reply to `STRLEN` for each key.
+    fn split_by_length<'a>(&self, keys: &'a [Vec<u8>], lengths: &[Response]) -> Vec<&'a [Vec<u8>]> {
+        let mut groups = Vec::new();
+        let mut group_start = 0;
+        let mut room = self.group_bytes_max;
+        for (index, length) in lengths.iter().enumerate() {
+            let value_bytes = match length {
+                Response::Integer(bytes @ 0..) => bytes.unsigned_abs(),
+                // A key that is not a string gets the same short error when it is read.
+                Response::Error(code, _) if code == "WRONGTYPE" => 0,
+                // A value of unknown size may be large.
+                _ => self.group_bytes_max,
+            };
+            let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() as u64 + value_bytes;
+
+            let has_enough_keys = index - group_start >= self.group_keys_min;
+            if has_enough_keys && bytes > room {
+                groups.push(&keys[group_start..index]);
+                group_start = index;
+                room = self.group_bytes_max;
+            }
+            room = room.saturating_sub(bytes);
+        }
+
+        groups.push(&keys[group_start..]);
+        groups
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMALL: Response = Response::Integer(10);
+    const LARGE: Response = Response::Integer(1_000_000);
+
+    fn count_keys_per_group(limits: &ReadLimits, lengths: &[Response]) -> Vec<usize> {
+        let keys = vec![b"key".to_vec(); lengths.len()];
+        limits.split_by_length(&keys, lengths).iter().map(|group| group.len()).collect()
+    }
+
+    #[test]
+    fn only_values_that_are_known_to_be_small_share_a_group_of_more_than_a_hundred() {
+        let limits = ReadLimits::new(None);
+        let small_then_large = [vec![SMALL; 750], vec![LARGE; 250]].concat();
+        let unknown = vec![Response::Error("NOPERM".into(), "no".into()); 150];
+
+        assert_eq!(count_keys_per_group(&limits, &vec![SMALL; 1_000]), [1_000]);
+        assert_eq!(count_keys_per_group(&limits, &small_then_large), [750, 100, 100, 50]);
+        assert_eq!(count_keys_per_group(&limits, &unknown), [100, 50]);
+    }
+
+    #[test]
+    fn a_full_cache_gets_short_pages_and_sends_each_large_value_by_itself() {
+        let limits = ReadLimits::new(Some(0));
+
+        assert_eq!(limits.page_keys, FULL_CACHE_PAGE_KEYS);
+        assert_eq!(count_keys_per_group(&limits, &[SMALL, SMALL, LARGE, SMALL]), [2, 1, 1]);
+    }
+}
