@@ -32,14 +32,23 @@ pub(super) struct Failover {
 }
 
 impl Client {
-    /// Begins a failover at the current address. Its time limit counts from `started_at`.
-    pub(super) fn begin_failover(&self, started_at: Instant) -> Failover {
-        Failover { started_at, earlier_address_changes: self.address_changes, refusal_count: 0 }
+    /// Begins a failover at the current address.
+    pub(super) fn begin_failover(&self) -> Failover {
+        Failover {
+            started_at: Instant::now(),
+            earlier_address_changes: self.address_changes,
+            refusal_count: 0,
+        }
+    }
+
+    /// Returns whether the client has another address, and no transaction that ties it to this one.
+    pub(super) fn can_fail_over(&self) -> bool {
+        self.addresses.len() > 1 && !self.session.is_in_transaction()
     }
 
     /// Returns whether a request that the current server has refused may go to another one.
     pub(super) fn can_reroute(&self, failover: &Failover) -> bool {
-        if self.addresses.len() == 1 || self.session.is_in_transaction() {
+        if !self.can_fail_over() {
             return false;
         }
 

@@ -5,7 +5,12 @@
 //! would end up as 1. So the client sends everything from the first refused write again, in order.
 //! The writes before that one are not repeated.
 //!
-//! A pipeline visits the servers by the same rule as a single request (see `failover`).
+//! A pipeline visits the servers by the same rule as a single request (see `failover`). If they
+//! all refuse it, the caller should stop, or each further pipeline would wait just as long.
+//!
+//! A pipeline that gets no reply is sent again. But a frozen server still has the first copy in its
+//! socket, and executes it when it wakes up, on top of any newer writes. The client cannot prevent
+//! that, so it remembers such *abandoned* writes for the caller to report.
 //!
 //! ## What is left out
 //!
@@ -14,11 +19,15 @@
 //! copy could still overwrite a later write. A pipeline that has transactions does not move either,
 //! because the rest could begin in the middle of one.
 
-use std::time::Instant;
+use std::io;
 
+use super::failure::{Failure, FailureKind};
 use super::session::{is_outcome_unknown, is_write};
 use super::{Client, Response, SetupTime, should_try_next_server};
-use crate::base::error::Result;
+use crate::base::error::{Error, Result};
+
+/// How often requests are sent all at once, before they are sent one at a time.
+const PIPELINED_ATTEMPTS_MAX: usize = 2;
 
 impl Client {
     /// Sends several requests at once, and returns their replies in order.
@@ -27,13 +36,13 @@ impl Client {
     /// repeat some that were executed. They must leave the session as it was: no `SELECT`, and no
     /// `MULTI` without its `EXEC`.
     pub(crate) fn pipeline(&mut self, requests: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
-        let started_at = self.pipelines_refused_since.unwrap_or_else(Instant::now);
-        let mut failover = self.begin_failover(started_at);
+        self.is_failover_exhausted = false;
+        let mut failover = self.begin_failover();
         let mut replies = self.send_pipeline(requests)?;
 
         while let Some(first) = find_first_to_resend(requests, &replies) {
             if !self.can_reroute(&failover) {
-                self.pipelines_refused_since = Some(started_at);
+                self.is_failover_exhausted = self.can_fail_over();
                 return Ok(replies);
             }
 
@@ -41,31 +50,80 @@ impl Client {
             let new_replies = self.send_pipeline(&requests[first..])?;
             update_replies(&requests[first..], &mut replies[first..], new_replies);
         }
-
-        self.pipelines_refused_since = None;
         Ok(replies)
     }
 
-    /// Sends `requests` in one round trip, or one at a time if the connection is lost.
+    /// Returns whether the latest pipeline has used up its failover. With a single address there is
+    /// none, and a refusal may only mean that an election has just begun.
+    pub(crate) fn is_failover_exhausted(&self) -> bool {
+        self.is_failover_exhausted
+    }
+
+    /// Fails if a pipeline has left writes with a silent server since the last call.
+    pub(crate) fn check_no_abandoned_writes(&mut self) -> Result<()> {
+        let addresses = Vec::from_iter(std::mem::take(&mut self.silent_servers));
+        if addresses.is_empty() {
+            return Ok(());
+        }
+
+        Err(Error::OutcomeUnknown(format!(
+            "{} did not reply to a batch of writes, and may still execute it, which would undo \
+             later writes to those keys. Stop that server or wait until it replies, and then run \
+             this command again",
+            addresses.join(" and ")
+        )))
+    }
+
+    /// Sends `requests` until each has a reply, which may be a refusal.
     fn send_pipeline(&mut self, requests: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
-        let can_send = !self.is_disconnected() && !self.session.is_transaction_lost();
-        if can_send {
-            match self.round_trip_many(requests) {
+        for _ in 0..PIPELINED_ATTEMPTS_MAX {
+            let setup_refusal = self.ensure_connected(SetupTime::BeforeRequest)?;
+            if setup_refusal.is_some() || self.session.is_transaction_lost() {
+                break;
+            }
+
+            let error = match self.round_trip_many(requests) {
                 Ok(replies) => {
                     self.session.after_pipeline(requests, &replies);
                     return Ok(replies);
                 }
-                Err(_) => self.connection = None,
+                Err(error) => error,
+            };
+
+            // The only server may be too slow for so many requests at once.
+            let failure = self.leave_connection(requests, &error);
+            if failure == FailureKind::Timeout && !self.can_fail_over() {
+                break;
             }
         }
+        self.send_one_at_a_time(requests)
+    }
 
-        // Refusals in a row share one time limit, or each of a hundred requests would wait it out.
-        let mut started_at = self.pipelines_refused_since.unwrap_or_else(Instant::now);
+    /// Drops the connection on which `requests` have failed, and returns how they have failed.
+    fn leave_connection(&mut self, requests: &[Vec<&[u8]>], error: &io::Error) -> FailureKind {
+        self.connection = None;
+
+        // A server that has closed the connection is done with it, and may just have restarted.
+        let kind = Failure::new(error, self.silence_timeout).kind;
+        if kind == FailureKind::Timeout {
+            if requests.iter().any(|args| is_write(args[0])) {
+                self.silent_servers.insert(self.address().to_string());
+            }
+            self.select_next_address();
+        }
+        kind
+    }
+
+    /// The last resort. Redis, for example, closes a connection whose replies exceed a limit.
+    fn send_one_at_a_time(&mut self, requests: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
         let mut replies = Vec::new();
         for args in requests {
-            let reply = self.request_since(args, started_at)?;
-            if !should_try_next_server(&reply) {
-                started_at = Instant::now();
+            let reply = self.request(args)?;
+
+            // This request has been to every address. Each of the others would wait just as long.
+            if self.can_fail_over() && should_try_next_server(&reply) {
+                replies.resize(requests.len(), reply);
+                break;
             }
             replies.push(reply);
         }

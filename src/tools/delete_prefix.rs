@@ -62,6 +62,7 @@ impl PrefixDeletion<'_> {
         for server in &mut sources.servers {
             gaps.extend(check_fully_synced(&mut server.client)?);
             self.delete_on_server(server)?;
+            server.client.check_no_abandoned_writes()?;
         }
 
         gaps.extend(sources.find_gaps()?);
@@ -82,6 +83,10 @@ impl PrefixDeletion<'_> {
 
             if page.next_cursor == INITIAL_CURSOR {
                 return Ok(());
+            }
+            if server.client.is_failover_exhausted() {
+                let message = "no server accepts writes; try again when the cluster is available";
+                return Err(Error::Fatal(message.into()));
             }
             cursor = page.next_cursor;
         }

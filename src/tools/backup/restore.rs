@@ -13,6 +13,7 @@
 //!   selected database.
 //! - After a backup, the database that was selected before it is selected again.
 //! - In a Redis Cluster, each key goes to the master that owns it (see `slot_router`).
+//! - The restore stops once a batch has used up its failover, because the cluster is then down.
 //!
 //! ## What is left out
 //!
@@ -20,7 +21,7 @@
 
 use super::slot_router::SlotRouter;
 use crate::base::clock::now_ms;
-use crate::base::error::Result;
+use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
 use crate::client::session::OwnedRequest;
 use crate::client::{Client, Response};
@@ -233,6 +234,16 @@ impl Restore {
         if batch.is_empty() {
             return Ok(());
         }
+
+        // After an error, the final checks would only wait for the same servers again.
+        let result = self.send_batch(client, &batch);
+        if result.is_err() {
+            self.target = None;
+        }
+        result
+    }
+
+    fn send_batch(&mut self, client: &mut Client, batch: &[OwnedRequest]) -> Result<()> {
         let target = self.target(client)?;
 
         // `EXISTS` in front of the writes counts the keys that they are about to replace. A Redis
@@ -243,7 +254,7 @@ impl Restore {
             keys.chunks(keys_per_request).map(exists_request).collect();
 
         let exists_count = requests.len();
-        for request in &batch {
+        for request in batch {
             requests.push(request.iter().map(Vec::as_slice).collect());
         }
 
@@ -255,6 +266,12 @@ impl Restore {
         let groups = keys.chunks(keys_per_request).zip(refusals.chunks(keys_per_request));
         for ((keys, refusals), exists_reply) in groups.zip(exists_replies) {
             self.count_results(client, keys, refusals, &exists_reply)?;
+        }
+
+        if client.is_failover_exhausted() {
+            let message = "no server accepts writes, so any further input was not executed; run \
+                           the restore again when the cluster is available";
+            return Err(Error::Fatal(message.into()));
         }
         Ok(())
     }
@@ -329,7 +346,11 @@ impl Restore {
         if !self.has_begun {
             return Ok(true);
         }
-        let result = self.confirm(client);
+
+        // Another error may have ended the script, and must not hide the abandoned writes.
+        let sent = self.flush(client);
+        let abandoned = client.check_no_abandoned_writes();
+        let result = sent.and_then(|()| self.confirm(client));
 
         let replaced = if self.is_replaced_unknown {
             "unknown".to_string()
@@ -353,8 +374,12 @@ impl Restore {
             ));
         }
 
+        if let Err(error) = &abandoned {
+            print_stderr(&format!("Error: {error}"));
+        }
+
         result?;
-        Ok(accepted_all && self.evicted == 0)
+        Ok(accepted_all && self.evicted == 0 && abandoned.is_ok())
     }
 
     fn target(&mut self, client: &mut Client) -> Result<&mut RestoreTarget> {

@@ -111,9 +111,11 @@ impl RestartDetector {
         Ok(None)
     }
 
-    /// Stops watching, and fails if the server may lack a write that `client` has had acknowledged.
-    /// Otherwise returns how many keys the server has evicted since the client first reached it.
+    /// Stops watching, and fails if the server may lack a write that `client` has had acknowledged,
+    /// or if a silent server may still execute one. Otherwise returns how many keys the server has
+    /// evicted since the client first reached it.
     pub(crate) fn confirm_writes(&self, client: &mut Client) -> Result<u64> {
+        client.check_no_abandoned_writes()?;
         let history = ProcessHistory::take(client)?;
 
         let writers = history.find_earlier_processes(ConnectionUse::Written);

@@ -6,7 +6,7 @@
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -14,7 +14,10 @@ use kvstore::client::{Client, Response};
 use kvstore::error::Result;
 
 use super::mocks::start_mock;
-use crate::common::{Output, Server, encode_pipeline, kvstore, listen, run, start_and_connect};
+use crate::common::{
+    LoadBalancer, Output, Server, encode_pipeline, kvstore, listen, never_reply, run,
+    start_and_connect,
+};
 
 const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
 const OUTCOME_UNKNOWN: &str = "-ERR outcome unknown: no majority confirmed the request";
@@ -111,8 +114,53 @@ fn a_restore_waits_only_once_for_a_cluster_that_is_down() {
     let addresses = [first.address.as_str(), &late_counter.address];
     let output = restore(&addresses, "SET early 1; ECHO between; SET late 1");
 
-    output.expect(1, "…", "keys written: 0 …2 keys, 'early', 'late': no leader…");
-    assert_eq!(late_counter.count_refusals(), 1);
+    output.expect(1, "…", "keys written: 0 …1 key, 'early': no leader…no server accepts writes…");
+    assert_eq!(late_counter.count_refusals(), 0);
+}
+
+#[test]
+fn a_restore_outlasts_an_election() {
+    const REFUSED_ROUNDS: usize = 3;
+
+    let (server, mut connection) = start_and_connect(&[]);
+    let leaderless = RefusingProxy::start(&server, "SET", NO_LEADER);
+    let mut ports = vec![leaderless.port; REFUSED_ROUNDS];
+    ports.push(server.port);
+    let winner = LoadBalancer::start(&ports);
+
+    let addresses = [leaderless.address.as_str(), &format!("127.0.0.1:{}", winner.port)];
+    let output = restore(&addresses, "SET early 1; ECHO between; SET late 1");
+
+    output.expect(0, "…", "keys written: 2 …");
+    connection.check("DBSIZE -> :2");
+}
+
+/// Such a client returns a refusal at once, so it has not waited for an election.
+#[test]
+fn a_restore_with_a_single_address_goes_on_after_a_refused_batch() {
+    let server = Server::start(&[]);
+    let proxy = RefusingProxy::start(&server, "SET early", NO_LEADER);
+    let requests = encode_pipeline("SET early 1; ECHO between; SET late 1");
+
+    let output = run(&mut kvstore(format!("client {}", proxy.address)), requests);
+
+    output.expect(1, "…", "keys written: 1 …1 key, 'early': no leader…");
+}
+
+#[test]
+fn a_restore_fails_if_it_leaves_a_batch_with_a_silent_server() {
+    let (server, mut connection) = start_and_connect(&[]);
+    let silent = start_proxy_until_set(&server, never_reply);
+    let closing = start_proxy_until_set(&server, drop);
+
+    let options = format!("--also {} --timeout 2", server.address());
+    let output =
+        run(&mut kvstore(format!("client {silent} {options}")), encode_pipeline("SET a 1"));
+
+    output.expect(1, "", &format!("keys written: 1 …{silent} did not reply…may still execute it…"));
+    connection.expect_value("a", "1");
+
+    restore(&[&closing, &server.address()], "SET a 2").expect(0, "", "keys written: 1 …");
 }
 
 /// The first server takes only one key at a time. The `DEL` after the one for which it has no
@@ -145,8 +193,36 @@ fn restore(addresses: &[&str], requests: &str) -> Output {
     run(&mut kvstore(args), encode_pipeline(requests))
 }
 
+/// Starts a proxy that hands its connection to `fail` at the first `SET`, and closes all later
+/// connections. Returns its address.
+fn start_proxy_until_set(server: &Server, fail: fn(TcpStream)) -> String {
+    let target = server.address();
+    let was_used = Arc::new(AtomicBool::new(false));
+
+    let port = listen(move |stream: TcpStream| {
+        if was_used.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let Ok(mut server) = Client::connect(&target) else { return };
+        let mut stream = BufReader::new(stream);
+
+        while let Ok(Response::Array(args)) = Response::read(&mut stream) {
+            let args: Vec<Vec<u8>> = args.into_iter().filter_map(Response::value).collect();
+            if args[0] == b"SET" {
+                return fail(stream.into_inner());
+            }
+
+            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let reply = encode_reply(&server.request(&args).expect("the server replies"));
+            let _ = stream.get_mut().write_all(reply.as_bytes());
+        }
+    });
+    format!("127.0.0.1:{port}")
+}
+
 /// A proxy that answers some requests with an error, and forwards the others.
 struct RefusingProxy {
+    port: u16,
     address: String,
     refusal_count: Arc<AtomicUsize>,
 }
@@ -180,7 +256,7 @@ impl RefusingProxy {
                 let _ = stream.get_mut().write_all(reply.as_bytes());
             }
         });
-        RefusingProxy { address: format!("127.0.0.1:{port}"), refusal_count }
+        RefusingProxy { port, address: format!("127.0.0.1:{port}"), refusal_count }
     }
 
     fn count_refusals(&self) -> usize {
