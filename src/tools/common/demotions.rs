@@ -9,45 +9,70 @@
 //! history continues all of A's, then A keeps its data, and reports its old id as the previous one.
 //! A full copy erases the previous id instead.
 //!
+//! Sentinel promotes B first, and tells A only several seconds later. Until then, A calls itself a
+//! master and acknowledges writes. The only sign is that A has lost a replica.
+//!
 //! ## What is left out
 //!
-//! Redis remembers one previous id. So two planned failovers in a row count as a possible loss.
+//! Redis remembers one previous id. So two planned failovers in a row count as a possible loss. So
+//! does a replica that has merely stopped.
 
-use super::server_info::{info, info_field};
+use super::server_info::{info, info_field, info_number};
 use crate::base::error::Result;
 use crate::client::Client;
+
+/// How a Redis master shows that a replica has taken over.
+pub(super) enum TakeoverSign {
+    Demoted,
+    /// The server is still a master, and may not know yet.
+    LostReplica,
+}
 
 /// What a Redis server says about itself in `INFO replication`.
 pub(super) struct ReplicationState {
     is_replica: bool,
     is_link_up: bool,
     is_writable_replica: bool,
+    replica_count: Option<u64>,
     id: Option<String>,
     previous_id: Option<String>,
 }
 
 impl ReplicationState {
     pub(super) fn fetch(client: &mut Client) -> Result<ReplicationState> {
-        Ok(ReplicationState::parse(&info(client, "replication")?))
+        ReplicationState::parse(&info(client, "replication")?)
     }
 
-    pub(super) fn parse(section: &str) -> ReplicationState {
+    pub(super) fn parse(section: &str) -> Result<ReplicationState> {
         // An id that consists of zeros stands for none.
         let previous_id =
             info_field(section, "master_replid2").filter(|id| id.bytes().any(|byte| byte != b'0'));
 
-        ReplicationState {
+        Ok(ReplicationState {
             is_replica: info_field(section, "role") == Some("slave"),
             is_link_up: info_field(section, "master_link_status") == Some("up"),
             is_writable_replica: info_field(section, "slave_read_only") == Some("0"),
+            replica_count: info_number(section, "connected_slaves")?,
             id: info_field(section, "master_replid").map(str::to_string),
             previous_id: previous_id.map(str::to_string),
+        })
+    }
+
+    /// Returns the sign, if any, that a replica has taken over since the `earlier` state, without
+    /// all of the server's writes.
+    pub(super) fn find_takeover(&self, earlier: &ReplicationState) -> Option<TakeoverSign> {
+        if self.may_have_discarded_writes(earlier) {
+            return Some(TakeoverSign::Demoted);
         }
+
+        // A planned failover also costs the old master its replica, but it changes the role too.
+        let has_lost_replica = !self.is_replica && self.replica_count < earlier.replica_count;
+        has_lost_replica.then_some(TakeoverSign::LostReplica)
     }
 
     /// Returns whether the server may have discarded a write that it has acknowledged since it was
     /// in the `earlier` state.
-    pub(super) fn may_have_discarded_writes(&self, earlier: &ReplicationState) -> bool {
+    fn may_have_discarded_writes(&self, earlier: &ReplicationState) -> bool {
         // The user has chosen to write to a replica, so the role says nothing about a failover.
         if earlier.is_writable_replica {
             return false;
@@ -70,7 +95,7 @@ mod tests {
     use super::*;
 
     fn parse_fields(fields: &str) -> ReplicationState {
-        ReplicationState::parse(&fields.replace(' ', "\r\n"))
+        ReplicationState::parse(&fields.replace(' ', "\r\n")).unwrap()
     }
 
     #[test]

@@ -27,7 +27,7 @@
 //!
 //! A failover after the last check goes unnoticed.
 
-use super::demotions::ReplicationState;
+use super::demotions::{ReplicationState, TakeoverSign};
 use super::server_info::{EvictionCounter, info, info_field, info_number, parse_info, reply_text};
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
@@ -102,13 +102,17 @@ impl RestartDetector {
             ));
         }
 
-        if history.was_demoted_after_writes(client)? {
-            return Ok(Some(
+        let takeover = history.find_takeover_after_writes(client)?;
+        Ok(takeover.map(|sign| match sign {
+            TakeoverSign::Demoted => {
                 "any keys that came back when a replica took over from the server: try again on \
-                 the new master",
-            ));
-        }
-        Ok(None)
+                 the new master"
+            }
+            TakeoverSign::LostReplica => {
+                "any keys that come back if a failover has begun, because the server has lost a \
+                 replica: find out which server is the master, and try again there"
+            }
+        }))
     }
 
     /// Stops watching, and fails if the server may lack a write that `client` has had acknowledged,
@@ -125,12 +129,19 @@ impl RestartDetector {
             return Err(Error::Fatal(message.into()));
         }
 
-        if history.was_demoted_after_writes(client)? {
-            return Err(Error::Fatal(format!(
-                "a replica took over from the master {} during the restore, and may have lost the \
-                 keys that were written before that; run the restore again",
-                client.address()
-            )));
+        if let Some(sign) = history.find_takeover_after_writes(client)? {
+            let address = client.address();
+            return Err(Error::Fatal(match sign {
+                TakeoverSign::Demoted => format!(
+                    "a replica took over from the master {address} during the restore, and may \
+                     have lost the keys that were written before that; run the restore again"
+                ),
+                TakeoverSign::LostReplica => format!(
+                    "the master {address} has lost a replica during the restore. If that replica \
+                     was promoted, it lacks keys; find out which server is the master, and run \
+                     the restore again"
+                ),
+            }));
         }
 
         match history.find_baseline() {
@@ -162,15 +173,15 @@ impl ProcessHistory {
         Some(&first_visit.server_info)
     }
 
-    /// Returns whether the last process is a Redis that may have discarded the client's writes.
-    fn was_demoted_after_writes(&self, client: &mut Client) -> Result<bool> {
+    /// Returns the sign, if any, that the last process is a Redis that loses the client's writes.
+    fn find_takeover_after_writes(&self, client: &mut Client) -> Result<Option<TakeoverSign>> {
         let has_written = self.visits.iter().any(|visit| visit.usage == ConnectionUse::Written);
         if !has_written || self.last_process.is_kvstore() {
-            return Ok(false);
+            return Ok(None);
         }
 
-        let earlier = ReplicationState::parse(self.find_baseline().unwrap_or_default());
-        Ok(ReplicationState::fetch(client)?.may_have_discarded_writes(&earlier))
+        let earlier = ReplicationState::parse(self.find_baseline().unwrap_or_default())?;
+        Ok(ReplicationState::fetch(client)?.find_takeover(&earlier))
     }
 
     /// Returns the processes that have had at least `usage`, and that may not be the last one.

@@ -10,7 +10,8 @@ use kvstore::client::Response;
 use super::unexpected_replies::{Rule, start_mock};
 use crate::common::{
     LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, assert_lacks_message,
-    encode_pipeline, have_redis, kvstore, lines_of, listen, require, run_client, spawn, wait_until,
+    encode_pipeline, have_redis, kvstore, lines_of, listen, require, run_client, spawn,
+    start_in_memory, wait_for_field, wait_until,
 };
 
 const MAY_HAVE_LOST_KEYS: &str = "…may have lost the keys…run the restore again\n";
@@ -165,6 +166,19 @@ fn a_restore_survives_a_planned_failover_of_redis() {
     });
 
     to_successor.check("EXISTS key -> :1");
+    output.expect(0, "", "keys written: 1 …");
+}
+
+/// This store reports its live peers as `connected_slaves`, but no peer ever takes over.
+#[test]
+fn a_restore_survives_the_loss_of_a_peer() {
+    let [node, mut peer] = start_in_memory(&[]);
+
+    let output = restore_one_key_and_then(node.port, || {
+        peer.kill();
+        wait_for_field(&node, "connected_slaves", "0");
+    });
+
     output.expect(0, "", "keys written: 1 …");
 }
 

@@ -36,6 +36,8 @@ pub enum Fault {
     Demotion,
     /// After a demotion, the victim becomes a master again.
     DemotionAndPromotion,
+    /// A replica without the tool's writes is promoted, and the victim has not been told yet.
+    SentinelFailover,
     /// The victim becomes a replica of a node that has all of its writes.
     PlannedFailover,
     /// A replica loses its master, and some of its keys.
@@ -145,6 +147,7 @@ fn list_faults_with_special_timing(server: ServerKind) -> Vec<(Fault, Timing)> {
             (Crash, BeforeFinalChecks),
             (Restart, BeforeFinalChecks),
             (Demotion, BeforeFinalChecks),
+            (SentinelFailover, BeforeFinalChecks),
             (PlannedFailover, BeforeFinalChecks),
         ],
         ServerKind::Cache => {
@@ -180,7 +183,9 @@ impl Fault {
             Refusal("SCAN") => tool != Tool::Restore,
             Refusal(_) => tool != Tool::DeletePrefix,
             Eviction | EvictionAfterReset | EvictionAndDisconnect => tool != Tool::DeletePrefix,
-            Demotion | DemotionAndPromotion | PlannedFailover => tool != Tool::Export,
+            Demotion | DemotionAndPromotion | SentinelFailover | PlannedFailover => {
+                tool != Tool::Export
+            }
             LinkLoss | LateSync => tool == Tool::Export,
             _ => true,
         }
@@ -215,6 +220,7 @@ impl Fault {
             Eviction | EvictionAfterReset | EvictionAndDisconnect => "the server evicted",
             EarlyTakeoverAndEviction => "the server evicted",
             Demotion | DemotionAndPromotion => "a replica took over",
+            SentinelFailover => "has lost a replica",
             LinkLoss | LateSync => "this replica is not in sync",
             // Without a transaction, a value that is refused only once seems to have changed.
             Refusal(command) if command != "GET" => "refused by the test",
@@ -233,7 +239,7 @@ impl Fault {
 
         let is_takeover = matches!(self, EarlyTakeover | EarlyTakeoverAndEviction);
         let replaces_process = matches!(self, Crash | Restart | ProxySwitch | Detour);
-        let replaces_data = matches!(self, Demotion | DemotionAndPromotion);
+        let replaces_data = matches!(self, Demotion | DemotionAndPromotion | SentinelFailover);
         is_takeover || replaces_process || replaces_data || self.is_eviction()
     }
 

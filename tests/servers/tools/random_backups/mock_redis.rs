@@ -29,7 +29,8 @@ const BUCKET_COUNT: u64 = 16;
 const EARLIER_EVICTIONS: u64 = 7;
 
 // What a process says in `INFO replication`. The master's own replication id is `a`.
-const MASTER: &str = "role:master master_replid:a master_replid2:000";
+const MASTER: &str = "role:master connected_slaves:2 master_replid:a master_replid2:000";
+const BYPASSED: &str = "role:master connected_slaves:1 master_replid:a master_replid2:000";
 const REPLICA: &str = "role:slave master_link_status:up slave_read_only:1";
 const WRITABLE_REPLICA: &str = "role:slave master_link_status:up slave_read_only:0";
 const CUT_OFF_REPLICA: &str = "role:slave master_link_status:down slave_read_only:0";
@@ -368,6 +369,7 @@ impl Servers for MockRedis {
             }
             Fault::Demotion => self.replace_data(victim, DEMOTED),
             Fault::DemotionAndPromotion => self.replace_data(victim, PROMOTED_AGAIN),
+            Fault::SentinelFailover => self.replace_data(victim, BYPASSED),
             Fault::PlannedFailover => self.processes[victim].replication = HANDED_OVER,
             Fault::LinkLoss | Fault::LateSync => self.replace_data(victim, CUT_OFF_REPLICA),
             Fault::Reshard | Fault::ReshardAndReturn => {
