@@ -158,8 +158,8 @@ impl Bootstrap {
             late_copy.on_seeds_given_up();
         }
 
-        let started_with_keys = store.size().keys > 0;
-        let syncs = InitialSyncs::new(started_with_keys);
+        let may_have_met_source = store.size().keys > 0 || !saved.list.members.is_empty();
+        let syncs = InitialSyncs::new(may_have_met_source);
 
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),

@@ -40,14 +40,14 @@ struct InitialSync {
 #[derive(Debug)]
 pub(super) struct InitialSyncs {
     by_link: BTreeMap<LinkId, InitialSync>,
-    /// Whether this node had keys when it started. They may be a part of a sync that a restart has
-    /// interrupted.
-    started_with_keys: bool,
+    /// Whether this node started with keys or members. Before its restart, it may then have reached
+    /// a member with data, even if no key has arrived.
+    may_have_met_source: bool,
 }
 
 impl InitialSyncs {
-    pub(super) fn new(started_with_keys: bool) -> Self {
-        InitialSyncs { by_link: BTreeMap::new(), started_with_keys }
+    pub(super) fn new(may_have_met_source: bool) -> Self {
+        InitialSyncs { by_link: BTreeMap::new(), may_have_met_source }
     }
 
     /// Starts waiting for a sync from the incarnation `run_id`, or stops waiting if it is `None`.
@@ -100,9 +100,9 @@ impl InitialSyncs {
         self.completed().any(|sync| sync.has_data)
     }
 
-    /// Returns whether a peer has completed a sync without data, and this node has no keys from
-    /// before its start that would show that other members have some.
+    /// Returns whether a peer has completed a sync without data, and nothing from before this
+    /// node's start suggests that other members have some.
     pub(super) fn cluster_looks_empty(&self) -> bool {
-        !self.started_with_keys && self.completed().any(|sync| !sync.has_data)
+        !self.may_have_met_source && self.completed().any(|sync| !sync.has_data)
     }
 }

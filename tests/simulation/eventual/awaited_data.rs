@@ -26,7 +26,6 @@ use std::mem;
 
 use kvstore::peers::handshake::handler::PeerHandler;
 use kvstore::peers::messages::hello::Hello;
-use kvstore::store::KeyValueStore;
 use kvstore::store::version::Version;
 use kvstore::types::{NodeId, RunId};
 
@@ -102,13 +101,8 @@ impl AwaitedData {
         AwaitedData { created_ms: now_ms, silent_seeds, ..AwaitedData::default() }
     }
 
-    /// Returns what is left of this state for a process that starts with `store`.
-    pub fn after_restart(mut self, store: &KeyValueStore) -> Self {
-        // Without a key, nothing tells a bootstrapping node that it had reached a peer with data.
-        if !self.has_been_ready && store.size().keys == 0 {
-            self.sources.clear();
-        }
-
+    /// Returns what is left of this state for the next process.
+    pub fn after_restart(mut self) -> Self {
         self.this_run = AwaitedInRun::default();
         self
     }

@@ -100,7 +100,7 @@ impl Cluster {
         if let Some(previous) = self.nodes.get_mut(index)
             && previous.id() == node.id()
         {
-            node.awaited = mem::take(&mut previous.awaited).after_restart(&node.store);
+            node.awaited = mem::take(&mut previous.awaited).after_restart();
         } else if node.needs_first_copy() {
             node.awaited = AwaitedData::new(&node.machine.seed_addresses, self.net.now_ms);
         }
