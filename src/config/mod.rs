@@ -260,9 +260,19 @@ pub struct Settings {
     #[arg(long, env = "KVSTORE_BOOTSTRAP_EXPECT", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
     pub bootstrap_expect: Option<u16>,
+
+    /// Whether `run_server.sh` has chosen the seeds, so that no node need ever run there.
+    #[arg(skip)]
+    pub(crate) has_default_seeds: bool,
 }
 
 impl Settings {
+    /// Records that the seeds are those of `run_server.sh`. Public only for the binary.
+    #[doc(hidden)]
+    pub fn mark_seeds_as_default(&mut self) {
+        self.has_default_seeds = true;
+    }
+
     /// Returns [`Error::Usage`] if these settings cannot work together with `configuration`.
     pub fn check(&self, configuration: &Configuration) -> Result<(), Error> {
         let Some(expected) = self.bootstrap_expect else { return Ok(()) };

@@ -50,6 +50,9 @@
 //! peer that turns up late makes the node wait again ([`super::late_copy`], and
 //! [`Bootstrap::should_wait_for`]), and the node stops being ready if a member dials it expecting
 //! another node id ([`MemberList::identity_mismatch_reason`]).
+//!
+//! A guess is good enough to serve clients, but not to replace a backup. So the node also reports
+//! in `INFO` whether it has never synced, and which seeds have never answered.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,6 +124,9 @@ impl BootstrapState {
 struct Sources {
     syncs: InitialSyncs,
     late_copy: LateCopy,
+    /// Whether this node began empty with a `--peer`, and no peer has completed a sync since, in
+    /// this run or an earlier one.
+    awaits_first_sync: bool,
 }
 
 /// Tracks whether this node has its cluster's data.
@@ -161,11 +167,16 @@ impl Bootstrap {
         let may_have_met_source = store.size().keys > 0 || !saved.list.members.is_empty();
         let syncs = InitialSyncs::new(may_have_met_source);
 
+        // Keys prove no sync, because this node's own clients may have written them.
+        let own_id = lock(cluster.members()).identity.node_id;
+        let is_unsynced = saved.needs_bootstrap || seeds_file.unsynced.contains(&own_id);
+        let awaits_first_sync = is_unsynced && !seeds.is_empty();
+
         Bootstrap {
             is_needed: AtomicBool::new(saved.needs_bootstrap),
             is_catching_up: AtomicBool::new(false),
             started_empty_with_seeds: saved.needs_bootstrap && !seeds.is_empty(),
-            sources: Mutex::new(Sources { syncs, late_copy }),
+            sources: Mutex::new(Sources { syncs, late_copy, awaits_first_sync }),
             store,
             cluster,
             skew_guard,
@@ -257,7 +268,11 @@ impl Bootstrap {
         let has_data = has_shown_data
             && (!self.is_needed() || has_value_from_elsewhere(&self.store, own_run_id));
 
-        lock(&self.sources).syncs.record_completed(link_id, CompletedSync { run_id, has_data });
+        let mut sources = lock(&self.sources);
+        sources.syncs.record_completed(link_id, CompletedSync { run_id, has_data });
+        sources.awaits_first_sync = false;
+        drop(sources);
+
         self.update();
     }
 }
@@ -289,7 +304,7 @@ impl Bootstrap {
     }
 
     fn next_state(&self, members: &MemberList, sources: &mut Sources) -> BootstrapState {
-        let Sources { syncs, late_copy } = sources;
+        let Sources { syncs, late_copy, .. } = sources;
         let uptime_ms = self.cluster.host().uptime_ms();
 
         let was_late_copy = late_copy.is_arriving();
@@ -403,7 +418,38 @@ impl Bootstrap {
         forgotten: BTreeSet<String>,
         members: &MemberList,
     ) -> SeedsFile {
-        lock(&self.sources).late_copy.to_seeds_file(forgotten, members)
+        let sources = lock(&self.sources);
+        let mut file = sources.late_copy.to_seeds_file(forgotten, members);
+        if sources.awaits_first_sync {
+            file.unsynced.insert(members.identity.node_id);
+        }
+        file
+    }
+
+    /// Returns whether this node began empty, expects other nodes, and has never synced with any.
+    pub(crate) fn has_never_synced(&self) -> bool {
+        let members = lock(self.cluster.members());
+        lock(&self.sources).awaits_first_sync && !members.is_alone()
+    }
+
+    /// Returns the addresses of the seeds that may have data, and have never answered.
+    pub(crate) fn silent_seeds(&self) -> Vec<String> {
+        let members = lock(self.cluster.members());
+        let late_copy = &lock(&self.sources).late_copy;
+
+        let mut addresses = Vec::new();
+        for member in members.by_link.values() {
+            let is_silent = match member {
+                Member::Seed { may_have_data, .. } => *may_have_data,
+                Member::Probe { .. } => false,
+                // This node may know the id only from another member.
+                Member::Node(node) => !node.has_responded && late_copy.may_come_from(node.id),
+            };
+            if is_silent {
+                addresses.extend(member.seed_address().map(str::to_string));
+            }
+        }
+        addresses
     }
 
     /// Returns the message for `/readyz` if this node may be missing data.

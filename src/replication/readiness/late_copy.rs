@@ -88,6 +88,11 @@ impl LateCopy {
         !self.late_sources.is_empty()
     }
 
+    /// Returns whether the member `id` may still bring the copy.
+    pub(super) fn may_come_from(&self, id: NodeId) -> bool {
+        self.is_expected && !self.synced.contains(&id)
+    }
+
     /// Records that this node serves without a copy, although some seeds have not answered.
     pub(super) fn on_seeds_given_up(&mut self) {
         self.is_expected = true;

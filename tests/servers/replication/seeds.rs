@@ -58,7 +58,10 @@ fn a_node_is_not_ready_during_the_copy_from_a_late_seed_in_ci() {
     b.wait_for_log("assumes that the cluster is new");
     wait_until_ready(&b);
     assert_ok(&b, "SET own 1");
-    wait_until("B has saved its decision", || b.directory().join("seeds").exists());
+    wait_until("B has saved its decision", || {
+        let file = std::fs::read_to_string(b.directory().join("seeds"));
+        file.is_ok_and(|text| text.contains("unanswered"))
+    });
     b.restart();
     wait_until_ready(&b);
 

@@ -3,6 +3,7 @@
 //! - With any data, server and fault, an export, a restore or `--delete-prefix` succeeds only if it
 //!   has missed no key: `random_backups/`.
 //! - An export has every key with its expiry time, or says what is missing: `exports.rs`.
+//! - An export succeeds only in the states in which a node has the data: `node_states.rs`.
 //! - A restore writes exactly what was exported, or says what it could not: `restores.rs`.
 //! - A restore notices a failover that may have lost its keys: `failovers.rs`.
 //! - Every format of a backup can be restored, and a damaged block is never written:
@@ -25,6 +26,7 @@ mod demo;
 mod exports;
 mod failovers;
 mod monitoring;
+mod node_states;
 mod random_backups;
 mod redis_cluster;
 mod redis_migration;

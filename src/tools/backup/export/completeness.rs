@@ -4,6 +4,15 @@
 //! export would copy every key that the node has, and yet miss most of the cluster's keys. The
 //! checks here detect such cases from `INFO replication`. They wait a few seconds for the node to
 //! catch up, and then describe what is missing, in words that continue "It is missing …".
+//!
+//! A node that is ready may still lack everything: if its seeds are down, it guesses after a while
+//! that the cluster is new. So an export also needs evidence, which is a sync with another node.
+//! Two replaced nodes can sync with each other, so a backup without any key needs more: an answer
+//! from every seed. `tests/servers/tools/node_states.rs` has the verdict for each state of a node.
+//!
+//! ## What is left out
+//!
+//! Redis and older releases report neither of those two facts, and are trusted.
 
 use std::time::Duration;
 
@@ -19,13 +28,54 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a node says in `not_ready` once its leader's log contradicts its own.
 const DIVERGED: &str = "Raft log has diverged";
 
-/// The check for a normal export: the node must be able to serve all of the cluster's data.
+/// What to do about a node that has no evidence of having the cluster's data.
+const SEED_ADVICE: &str = "Start the other nodes, or export from one of them. If this node really \
+                           is the first, pass --stale, or remove each unused --peer address with \
+                           PEER FORGET";
+
+/// The check for a normal export: the node must be ready, and not merely by a guess. Returns what
+/// is missing, or `None` if nothing is.
+pub(super) fn check_has_cluster_data(client: &mut Client) -> Result<Option<String>> {
+    let section = poll_replication_info(client, |section| find_missing_data(section).is_none())?;
+    Ok(find_missing_data(&section))
+}
+
+fn find_missing_data(section: &str) -> Option<String> {
+    if let Some(reason) = not_synced_reason(section) {
+        return Some(describe_missing_data(reason));
+    }
+
+    let has_never_synced = info_field(section, "never_synced").is_some_and(|flag| flag != "0");
+    if !has_never_synced {
+        return None;
+    }
+    let reason = format!("this node began empty, and has never synced with a peer. {SEED_ADVICE}");
+    Some(describe_missing_data(&reason))
+}
+
+/// Returns what a normal export is missing if it finds no key. Call this before the scan, because
+/// a seed that answers during the scan comes too late.
+pub(super) fn check_may_be_empty(client: &mut Client) -> Result<Option<String>> {
+    let section = info(client, "replication")?;
+    let seeds = info_field(&section, "silent_seeds").unwrap_or_default();
+    if seeds.is_empty() {
+        return Ok(None);
+    }
+
+    let reason = format!("no key was found, and --peer {seeds} has never answered. {SEED_ADVICE}");
+    Ok(Some(describe_missing_data(&reason)))
+}
+
+fn describe_missing_data(reason: &str) -> String {
+    format!("any data that only other nodes have: {reason}")
+}
+
+/// The check for `--delete-prefix`: the node must be ready to serve all of the cluster's data.
 /// Returns what is missing, or `None` if nothing is.
 pub(crate) fn check_fully_synced(client: &mut Client) -> Result<Option<String>> {
     let section = poll_replication_info(client, |section| not_synced_reason(section).is_none())?;
 
-    let reason = not_synced_reason(&section);
-    Ok(reason.map(|reason| format!("any data that only other nodes have: {reason}")))
+    Ok(not_synced_reason(&section).map(describe_missing_data))
 }
 
 /// Returns why the node may be missing data, given its `INFO replication`.

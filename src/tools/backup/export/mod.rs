@@ -46,7 +46,7 @@ use crate::tools::common::server_info::{
 };
 use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
-use completeness::{check_fully_synced, check_log_applied};
+use completeness::{check_has_cluster_data, check_log_applied, check_may_be_empty};
 use groups::ReadLimits;
 use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases, scan_keys};
 
@@ -98,6 +98,7 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
     let started_at = Instant::now();
 
     let mut missing = Vec::new();
+    let mut missing_if_empty = Vec::new();
     let mut eviction_counters = Vec::new();
     for KeySource { client, .. } in &mut sources.servers {
         eviction_counters.push(EvictionCounter::new(client)?);
@@ -106,7 +107,8 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
             request_ok(client, &[b"READONLY"])?;
             missing.extend(check_log_applied(client)?);
         } else {
-            missing.extend(check_fully_synced(client)?);
+            missing.extend(check_has_cluster_data(client)?);
+            missing_if_empty.extend(check_may_be_empty(client)?);
         }
 
         // Try a read first, so that the output stays empty if the node refuses all reads.
@@ -124,6 +126,9 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
 
     missing.extend(sources.find_gaps()?);
     missing.extend(unreadable_keys.texts());
+    if missing.is_empty() && backup.key_count() == 0 {
+        missing = missing_if_empty;
+    }
 
     let mut evicted = 0;
     for (server, counter) in sources.servers.iter_mut().zip(eviction_counters) {

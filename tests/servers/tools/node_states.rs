@@ -1,0 +1,265 @@
+//! The states of a node's life, and whether a plain and a `--stale` export may succeed in each.
+//!
+//! Every state is checked again after a restart, because a node could forget why it lacks data.
+//!
+//! Other files have the states that take a failing disk (`exports.rs`), a weaker `--fsync`
+//! (`consensus/survivors.rs`), a copied directory or a diverged log (the two `remedies.rs`), and
+//! the ports of `run_server.sh` (`server/joined_by_script.rs`).
+
+use std::{fs, thread};
+
+use self::Verdict::{Fails, Saves};
+use crate::common::{
+    Node, RaftCluster, assert_ok, export, free_port, readiness, remove_member, replicate,
+    replication_field, run_client, wait_for_field, wait_for_peers, wait_until,
+    wait_until_not_ready, wait_until_ready,
+};
+
+#[derive(Clone, Copy)]
+enum Verdict {
+    /// The export succeeds with this many keys.
+    Saves(usize),
+    /// The export fails with these words, and its backup has no end marker.
+    Fails(&'static str),
+}
+
+const NEVER_SYNCED: Verdict = Fails("has never synced…really is the first, pass --stale");
+const SILENT_SEED: Verdict = Fails("has never answered…really is the first, pass --stale");
+const CATCHING_UP: Verdict = Fails("catching up");
+const NEEDS_STALE: Verdict = Fails("--stale");
+const REFUSED: Verdict = Fails("the export is incomplete");
+
+/// Returns a node in some state, followed by the other nodes of its cluster.
+type Setup = fn() -> Vec<Node>;
+
+/// A name, how to get there, and the verdicts for a plain and for a `--stale` export.
+type State = (&'static str, Setup, Verdict, Verdict);
+
+const READY_STATES: [State; 14] = [
+    ("alone and empty", start_alone, Saves(0), Saves(0)),
+    ("its own seed", start_as_own_seed, Saves(0), Saves(0)),
+    ("had data before it got a seed", start_with_data_before_seed, Saves(1), Saves(1)),
+    ("seed down", start_without_seed, NEVER_SYNCED, Saves(0)),
+    ("seed down, in memory", start_in_memory_without_seed, NEVER_SYNCED, Saves(0)),
+    ("seed down, own writes", start_with_own_write, NEVER_SYNCED, Saves(1)),
+    ("seed forgotten", start_with_forgotten_seed, Saves(1), Saves(1)),
+    ("two replaced nodes", start_pair_without_seed, SILENT_SEED, Saves(0)),
+    ("data, and an unused seed", start_pair_with_unused_seed, Saves(1), Saves(1)),
+    ("synced", start_synced, Saves(1), Saves(1)),
+    ("synced, peer down", start_synced_without_peer, Saves(1), Saves(1)),
+    ("synced and empty, peer down", start_empty_without_peer, Saves(0), Saves(0)),
+    ("Raft: leader", || start_raft(1), Saves(1), Saves(1)),
+    ("Raft: follower", || start_raft(3), Saves(1), Saves(1)),
+];
+
+const UNREADY_STATES: [State; 7] = [
+    ("bootstrapping, source down", start_without_source, CATCHING_UP, CATCHING_UP),
+    ("removed", start_removed, NEEDS_STALE, Saves(1)),
+    ("lost its directory", start_wiped, NEEDS_STALE, Saves(0)),
+    ("Raft: founding", || start_raft_without_seed(&["--bootstrap-expect=2"]), REFUSED, REFUSED),
+    ("Raft: joining", || start_raft_without_seed(&[]), REFUSED, REFUSED),
+    ("Raft: no majority", start_raft_survivor, NEEDS_STALE, Saves(1)),
+    ("Raft: removed", start_raft_removed, NEEDS_STALE, Saves(1)),
+];
+
+#[test]
+#[ignore = "waits twice until nodes give up on their seeds"]
+fn an_export_from_a_ready_node_succeeds_only_on_evidence_in_ci() {
+    check_states(&READY_STATES, |node| wait_until_ready(node));
+}
+
+#[test]
+#[ignore = "waits for many exports to give up"]
+fn only_a_stale_export_rescues_a_node_that_is_not_ready_in_ci() {
+    check_states(&UNREADY_STATES, |node| {
+        wait_until("the node is not ready, and has found out why", || {
+            let answer = readiness(node);
+            answer.starts_with("503") && !answer.contains("waiting briefly")
+        });
+    });
+}
+
+/// With a key on its disk, the node is ready at once, as a synced node would be.
+#[test]
+fn a_node_remembers_that_its_keys_are_only_its_own_writes() {
+    let mut node = start_with_own_write().remove(0);
+    node.restart();
+
+    check_export(&node, "", NEVER_SYNCED);
+    check_export(&node, "--stale", Saves(1));
+    run_client(node.port, "--delete-prefix other").expect(0, "0\n", "");
+
+    let _peer = Node::memory().peer(node.port).start();
+    wait_for_field(&node, "never_synced", "0");
+    check_export(&node, "", Saves(1));
+}
+
+/// Checks each state in a thread that has its name. Most of their time is spent waiting.
+fn check_states(states: &[State], wait_until_settled: fn(&Node)) {
+    thread::scope(|scope| {
+        for &(name, setup, plain, stale) in states {
+            let check = move || {
+                let mut nodes = setup();
+                let node = &mut nodes[0];
+                wait_until_settled(node);
+                check_export(node, "", plain);
+                check_export(node, "--stale", stale);
+
+                node.stop();
+                node.restart();
+                wait_until_settled(node);
+                check_export(node, "", plain);
+                check_export(node, "--stale", stale);
+            };
+            thread::Builder::new().name(name.into()).spawn_scoped(scope, check).unwrap();
+        }
+    });
+}
+
+#[track_caller]
+fn check_export(node: &Node, options: &str, verdict: Verdict) {
+    let output = export(node, options);
+    match verdict {
+        Saves(count) => {
+            output.expect(0, &format!("…kvstore-export-ends-keys:{count}\r\n"), "…");
+        }
+        Fails(words) => {
+            output.expect(1, "…", &format!("…{words}…"));
+            assert!(!output.stdout.contains("kvstore-export-ends"), "{output:?}");
+        }
+    }
+}
+
+fn start_alone() -> Vec<Node> {
+    vec![Node::disk().start()]
+}
+
+fn start_as_own_seed() -> Vec<Node> {
+    let node = Node::disk();
+    let port = node.port;
+    vec![node.peer(port).start()]
+}
+
+fn start_with_data_before_seed() -> Vec<Node> {
+    let node = Node::disk().start();
+    assert_ok(&node, "SET k v");
+    vec![node.peer(free_port()).start()]
+}
+
+fn start_without_seed() -> Vec<Node> {
+    vec![Node::disk().peer(free_port()).start()]
+}
+
+fn start_in_memory_without_seed() -> Vec<Node> {
+    vec![Node::memory().peer(free_port()).start()]
+}
+
+fn start_with_own_write() -> Vec<Node> {
+    let nodes = start_without_seed();
+    assert_ok(&nodes[0], "SET k v");
+    nodes
+}
+
+fn start_with_forgotten_seed() -> Vec<Node> {
+    let nodes = start_with_own_write();
+    assert_ok(&nodes[0], &format!("PEER FORGET {}", nodes[0].seeds[0]));
+    nodes
+}
+
+/// Starts both nodes, and waits until `node` has saved the end of its bootstrap.
+fn start_pair(node: Node, seed: Node) -> Vec<Node> {
+    let seed = seed.start();
+    let node = node.peer(seed.port).start();
+    wait_for_field(&node, "never_synced", "0");
+    wait_until_ready(&node);
+
+    let own_id = replication_field(&node, "node_id");
+    let read = |name| fs::read_to_string(node.directory().join(name)).unwrap();
+    wait_until("the sync is saved", || {
+        !read("node").contains("wanted") && !read("seeds").contains(&own_id)
+    });
+    vec![node, seed]
+}
+
+fn start_pair_without_seed() -> Vec<Node> {
+    let seed_port = free_port();
+    start_pair(Node::disk().peer(seed_port), Node::disk().peer(seed_port))
+}
+
+fn start_pair_with_unused_seed() -> Vec<Node> {
+    let nodes = start_pair_without_seed();
+    replicate(&nodes[1], "SET k v", &nodes[0]);
+    nodes
+}
+
+fn start_synced() -> Vec<Node> {
+    let nodes = start_pair(Node::disk(), Node::disk());
+    replicate(&nodes[1], "SET k v", &nodes[0]);
+    nodes
+}
+
+fn start_synced_without_peer() -> Vec<Node> {
+    let mut nodes = start_synced();
+    nodes[1].kill();
+    nodes
+}
+
+fn start_empty_without_peer() -> Vec<Node> {
+    let mut nodes = start_pair(Node::disk(), Node::disk());
+    nodes[1].kill();
+    nodes
+}
+
+/// The node advertises a wrong address, so its source cannot send any key.
+fn start_without_source() -> Vec<Node> {
+    let mut source = Node::disk().start();
+    assert_ok(&source, "SET k v");
+
+    let advertise = format!("--advertise=localhost:{}", free_port());
+    let node = Node::disk().peer(source.port).with(&[&advertise]).start();
+    wait_for_peers(&node, "version=");
+    source.kill();
+    vec![node, source]
+}
+
+fn start_removed() -> Vec<Node> {
+    let nodes = start_synced();
+    assert_ok(&nodes[1], &format!("PEER FORGET {}", nodes[0].address()));
+    wait_until_not_ready(&nodes[0], "kvstore export --stale");
+    nodes
+}
+
+/// The first node of a cluster has no `--peer`, so only its former peer can tell it of the loss.
+fn start_wiped() -> Vec<Node> {
+    let mut nodes = start_synced();
+    nodes.reverse();
+    nodes[0].restart_empty();
+    nodes
+}
+
+/// The leader comes last.
+fn start_raft(count: usize) -> Vec<Node> {
+    let mut cluster = RaftCluster::start(count, &[]);
+    cluster.put("k", "v");
+    cluster.wait_until_converged();
+
+    let leader = cluster.leader();
+    cluster.nodes.swap(leader, count - 1);
+    std::mem::take(&mut cluster.nodes)
+}
+
+fn start_raft_without_seed(options: &[&str]) -> Vec<Node> {
+    vec![Node::raft().peer(free_port()).with(options).start()]
+}
+
+fn start_raft_survivor() -> Vec<Node> {
+    let mut nodes = start_raft(2);
+    nodes[1].kill();
+    nodes
+}
+
+fn start_raft_removed() -> Vec<Node> {
+    let nodes = start_raft(3);
+    remove_member(&nodes[2], &nodes[0].address());
+    nodes
+}
