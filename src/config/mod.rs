@@ -26,7 +26,9 @@ use std::time::Duration;
 use clap::builder::{BoolishValueParser, TypedValueParser};
 use clap::{Args, Command, FromArgMatches, ValueEnum};
 
-use crate::base::addresses::{is_of_this_machine, parse_bind, parse_cluster, parse_host_port};
+use crate::base::addresses::{
+    is_of_this_machine, parse_bind, parse_cluster, parse_host_port, parse_listed_address,
+};
 use crate::base::error::Error;
 use crate::base::passwords::Passwords;
 #[doc(hidden)]
@@ -162,7 +164,7 @@ pub struct ReplicationOptions {
     /// A seed: the address of a node in the cluster, which may be this one. Repeat the option, or
     /// separate addresses with commas. One reachable node is enough to discover the rest
     #[arg(long = "peer", env = "KVSTORE_PEER", value_name = "HOST:PORT", value_delimiter = ',')]
-    #[arg(value_parser = parse_host_port)]
+    #[arg(value_parser = parse_listed_address)]
     pub seeds: Vec<String>,
 
     /// Address that other nodes should use to connect to this node, if not the one it listens on.

@@ -21,7 +21,7 @@ use log::warn;
 
 use crate::base::addresses::{
     default_advertised, display_bind, is_of_this_machine, parse_host, parse_host_port,
-    socket_address,
+    parse_listed_address, socket_address,
 };
 use crate::base::error::{Error, Result};
 use crate::base::metrics::open_files_max;
@@ -108,7 +108,7 @@ pub struct ClientOptions {
 
     /// Another server to try if the first is unavailable; may be repeated
     #[arg(long, env = "KVSTORE_ALSO", value_name = "HOST:PORT", value_delimiter = ',')]
-    #[arg(value_parser = parse_host_port)]
+    #[arg(value_parser = parse_listed_address)]
     pub also: Vec<String>,
 
     /// Run this command instead of showing a prompt. All remaining arguments belong to the command,
@@ -491,8 +491,8 @@ mod tests {
 
     #[test]
     fn seeds_may_be_repeated_or_separated_by_commas() {
-        let configuration = configure(&["--peer", "a:1,b:2", "--peer", "c:3"]).unwrap();
-        assert_eq!(configuration.replication.seeds, ["a:1", "b:2", "c:3"]);
+        let configuration = configure(&["--peer", "a:1,b:2", "--peer", "c:3, d:4"]).unwrap();
+        assert_eq!(configuration.replication.seeds, ["a:1", "b:2", "c:3", "d:4"]);
     }
 
     #[test]

@@ -189,8 +189,8 @@ fn deleting_by_prefix_fails_over_and_counts_each_key_once() {
 
 /// Pipes `requests` as RESP into a client of `addresses`, which sends each `SET` in a batch.
 fn restore(addresses: &[&str], requests: &str) -> Output {
-    let args = format!("client {} --also {}", addresses[0], addresses[1..].join(","));
-    run(&mut kvstore(args), encode_pipeline(requests))
+    let mut client = kvstore(format!("client {} --also", addresses[0]));
+    run(client.arg(addresses[1..].join(", ")), encode_pipeline(requests))
 }
 
 /// Starts a proxy that hands its connection to `fail` at the first `SET`, and closes all later
