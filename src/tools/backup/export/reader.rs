@@ -33,6 +33,14 @@ pub(super) fn list_databases(client: &mut Client) -> Result<Vec<u32>> {
     for line in keyspace.lines().filter(|line| line.starts_with("db")) {
         databases.push(database_number(line).ok_or_else(|| unexpected_reply_error("INFO"))?);
     }
+
+    // Only a section that is there can show that the server is empty.
+    let has_section = keyspace.lines().any(|line| line.eq_ignore_ascii_case("# Keyspace"));
+    if databases.is_empty() && !has_section {
+        let message = "unexpected reply to INFO: the section Keyspace is missing, so the \
+                       databases are unknown; try again, or export each with --database";
+        return Err(Error::Corrupt(message.into()));
+    }
     Ok(databases)
 }
 

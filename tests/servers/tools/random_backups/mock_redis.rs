@@ -245,10 +245,10 @@ impl MockRedis {
 
         let mut text = String::new();
         for section in sections {
-            text += &self.format_info(node, section);
-            text.push(' ');
+            let fields = self.format_info(node, section).replace(' ', "\r\n");
+            text += &format!("# {}\r\n{fields}\r\n", section.escape_ascii());
         }
-        text_reply(text.replace(' ', "\r\n"))
+        text_reply(text)
     }
 
     fn reply_to_cluster_nodes(&self, reporter: usize) -> Response {
