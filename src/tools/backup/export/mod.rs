@@ -104,7 +104,8 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
         eviction_counters.push(EvictionCounter::new(client)?);
 
         if options.stale {
-            request_ok(client, &[b"READONLY"])?;
+            // A Redis outside a cluster refuses this command, and reads its own copy anyway.
+            client.request(&[b"READONLY"])?;
             missing.extend(check_log_applied(client)?);
         } else {
             missing.extend(check_has_cluster_data(client)?);
