@@ -47,7 +47,11 @@ fn a_request_tries_every_address_however_long_the_first_refusal_takes() -> Resul
 
 #[test]
 fn a_restore_leaves_a_server_that_refuses_it() {
-    for refusal in [NO_LEADER, "-LOADING reading the data"] {
+    for refusal in [
+        NO_LEADER,
+        "-LOADING reading the data",
+        "-ERR max number of clients + cluster connections reached",
+    ] {
         let (server, mut connection) = start_and_connect(&[]);
         let first = RefusingProxy::start(&server, "EXISTS|SET", refusal);
         let second = RefusingProxy::start(&server, "EXISTS|SET", refusal);
