@@ -32,3 +32,29 @@ pub use backup::export;
 
 #[doc(hidden)]
 pub use crate::compat::tools::*;
+
+#[cfg(test)]
+mod tests {
+    use super::backup::{PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMARY_SUFFIX};
+    use super::local_cluster::SERVER_STARTED;
+    use crate::base::error::{LOG_DIVERGED, OUTCOME_UNKNOWN, promises_no_change};
+    use crate::command::{BEFORE_QUOTED_ARGS, UNKNOWN_COMMAND};
+    use crate::protocol::TOO_MANY_CLIENTS_ERROR;
+
+    /// The writer and the reader of each phrase share a constant, so they would still agree after
+    /// a rewording. But one of them may belong to an earlier release.
+    #[test]
+    fn the_phrases_that_the_client_and_the_tools_look_for_keep_their_released_bytes() {
+        assert_eq!(LOG_DIVERGED, "Raft log has diverged");
+        assert_eq!(OUTCOME_UNKNOWN, "outcome unknown");
+        assert_eq!(UNKNOWN_COMMAND, "unknown command");
+        assert_eq!(BEFORE_QUOTED_ARGS, ", with args beginning with: ");
+        assert_eq!(TOO_MANY_CLIENTS_ERROR, "max number of clients reached");
+        assert_eq!(SERVER_STARTED, "Server started");
+        assert_eq!(PROGRESS_SUFFIX, " keys so far");
+        assert_eq!([SUMMARY_PREFIX, SUMMARY_SUFFIX], ["exported ", " s"]);
+
+        assert!(promises_no_change("no leader (not stored)"));
+        assert!(promises_no_change("no leader (nothing was changed)"));
+    }
+}

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use crate::base::error::{Error, Result};
+use crate::base::error::{Error, LOG_DIVERGED, Result};
 use crate::base::locks::poll;
 use crate::base::types::Index;
 use crate::client::Client;
@@ -24,9 +24,6 @@ use crate::tools::common::server_info::{info, info_field, info_number};
 
 /// How long to wait for the node to catch up. This leaves time for a leader election.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What a node says in `not_ready` once its leader's log contradicts its own.
-const DIVERGED: &str = "Raft log has diverged";
 
 /// What to do about a node that has no evidence of having the cluster's data.
 const SEED_ADVICE: &str = "Start the other nodes, or export from one of them. If this node really \
@@ -176,7 +173,7 @@ impl RaftLogInfo {
             commit_index: required_number(section, "raft_commit_index")?,
             applied_index: required_number(section, "raft_applied_index")?,
             entries_missing: required_number(section, "raft_entries_missing")?,
-            has_diverged: not_ready.contains(DIVERGED),
+            has_diverged: not_ready.contains(LOG_DIVERGED),
         })
     }
 
