@@ -67,6 +67,20 @@ fn both_nodes_warn_when_the_script_joins_one_to_a_data_directory() {
     assert!(!joined_on_purpose.log().contains(WARNING));
 }
 
+/// The script's seeds are only guesses, so their silence is no sign of missing data.
+#[test]
+#[ignore = "waits until the node gives up on its seeds"]
+fn a_node_that_is_alone_on_the_ports_of_the_script_can_be_exported_in_ci() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let server = machine.start("8081");
+    server.wait_for_log("assumes that the cluster is new");
+
+    let mut command = machine.0.run_on(0, binary());
+    let output = run(command.args(["export", "localhost:8081"]), "");
+
+    output.expect(0, "…", "exported 0 keys…");
+}
+
 /// A machine of its own, on which tests can use the ports that `run_server.sh` joins together.
 struct ScriptMachine(Network);
 
