@@ -194,7 +194,10 @@ fn serve(stream: &TcpStream, run: &Mutex<Run>) {
         let mut bytes = Vec::new();
         encode_reply(&reply, &mut bytes);
         let _ = writer.write_all(&bytes);
-        if reader.buffer().is_empty() {
+
+        // A real server costs a round trip for each request. If the replies to a whole batch were
+        // held back, the tool could take that for silence.
+        if reader.buffer().is_empty() || session.upstream.is_some() {
             let _ = writer.flush();
         }
     }
