@@ -33,30 +33,32 @@ pub(super) enum Retention {
 }
 
 struct CachedScript {
-    tree: Arc<AstNode>,
+    script: Arc<Script>,
     retention: Retention,
     cached_at: Instant,
 }
 
 /// A parsed script, and the hash under which it is cached.
-pub(super) struct LoadedScript {
+pub(super) struct Script {
     pub sha1: Vec<u8>,
-    pub tree: Arc<AstNode>,
+    /// A follower relays this instead of the hash, which the leader may not know.
+    pub source: Vec<u8>,
+    pub tree: AstNode,
 }
 
 /// Looks up a script by its SHA-1, in hexadecimal digits of either case.
-pub(super) fn find(sha1: &[u8]) -> Option<Arc<AstNode>> {
+pub(super) fn find(sha1: &[u8]) -> Option<Arc<Script>> {
     let scripts = lock(&SCRIPTS);
-    let script = scripts.get(&sha1.to_ascii_lowercase())?;
-    Some(Arc::clone(&script.tree))
+    let cached = scripts.get(&sha1.to_ascii_lowercase())?;
+    Some(Arc::clone(&cached.script))
 }
 
 /// Returns the script with this source. Parses and caches it unless it is already cached.
-pub(super) fn load(source: &[u8], retention: Retention) -> Result<LoadedScript> {
+pub(super) fn load(source: &[u8], retention: Retention) -> Result<Arc<Script>> {
     let sha1 = sha1(source).into_bytes();
     if let Some(cached) = lock(&SCRIPTS).get_mut(&sha1) {
         cached.retention = cached.retention.max(retention);
-        return Ok(LoadedScript { sha1, tree: Arc::clone(&cached.tree) });
+        return Ok(Arc::clone(&cached.script));
     }
 
     // Parse without holding the lock, so that other clients' scripts can start in the meantime.
@@ -64,16 +66,16 @@ pub(super) fn load(source: &[u8], retention: Retention) -> Result<LoadedScript> 
         let message = format!("the script is longer than the limit of {SCRIPT_BYTES_MAX} bytes");
         return Err(Error::refused(message));
     }
-    let tree = Arc::new(parser::parse(source)?);
+    let script = Arc::new(Script { sha1, source: source.into(), tree: parser::parse(source)? });
 
     let mut scripts = lock(&SCRIPTS);
     if scripts.len() >= SCRIPTS_MAX {
         evict_one(&mut scripts);
     }
-    let cached = CachedScript { tree: Arc::clone(&tree), retention, cached_at: Instant::now() };
-    scripts.insert(sha1.clone(), cached);
+    let cached = CachedScript { script: Arc::clone(&script), retention, cached_at: Instant::now() };
+    scripts.insert(script.sha1.clone(), cached);
 
-    Ok(LoadedScript { sha1, tree })
+    Ok(script)
 }
 
 /// Evicts the oldest transient script, or the oldest pinned one if none is transient.

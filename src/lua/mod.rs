@@ -25,6 +25,9 @@
 //!                                └── a key has changed ── commit ─► reply
 //! ```
 //!
+//! A Raft follower sees each change late, so on a busy key it would lose every time. After a
+//! conflict, it has the leader run the script instead: see [`crate::consensus::clients::relay`].
+//!
 //! # Invariants
 //!
 //! - A script with unsupported syntax or an unknown name is rejected before it runs.
@@ -74,30 +77,38 @@ use crate::base::error::{Code, Error, NOTHING_CHANGED, Result, promises_no_chang
 use crate::base::numbers::not_an_integer;
 use crate::command::operation::OpResult;
 use crate::command::{Args, no_such_subcommand, parse_unsigned};
+use crate::consensus::clients::relay::RelayRequest;
 use crate::node::{ConnectionState, Node};
-use ast::AstNode;
-use cache::Retention;
+use crate::protocol::ReplyEncoder;
+use cache::{Retention, Script};
 use transaction::ScriptTransaction;
 use values::Value;
 
 /// How long a script is retried while other clients keep changing its keys.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Executes `EVAL`, `EVALSHA` or `SCRIPT`.
+/// Executes `EVAL` or `EVALSHA`, and writes its reply.
 ///
 /// This is never inlined, so that the machine code that dispatches a `GET` stays short.
 #[inline(never)]
-pub fn handle_command(args: Args, node: &Node, state: &mut ConnectionState) -> Result<OpResult> {
-    let name = args.get(0);
-
-    let script = if name.eq_ignore_ascii_case(b"EVAL") {
-        cache::load(args.get(1), Retention::Transient)?.tree
-    } else if name.eq_ignore_ascii_case(b"EVALSHA") {
-        cache::find(args.get(1)).ok_or_else(no_script_error)?
+pub fn execute_eval(
+    args: Args,
+    node: &Node,
+    state: &mut ConnectionState,
+    reply: &mut ReplyEncoder,
+) -> Result<()> {
+    let script = if args.get(0).eq_ignore_ascii_case(b"EVAL") {
+        cache::load(args.get(1), Retention::Transient)?
     } else {
-        return handle_script_subcommand(args);
+        cache::find(args.get(1)).ok_or_else(no_script_error)?
     };
-    run_until_committed(&script, args.skip(2), node, state).map_err(add_promise)
+
+    // A conflict suspends the client's `READONLY` for the rest of this request.
+    let allowed_stale_reads = state.dependencies().allows_stale_reads();
+    let result = run_until_committed(&script, args.skip(2), node, state, reply);
+    state.set_allows_stale_reads(allowed_stale_reads);
+
+    result.map_err(add_promise)
 }
 
 /// Makes the node's own `CLUSTERDOWN` say that the script has changed nothing, so that a client can
@@ -118,13 +129,13 @@ fn no_script_error() -> Error {
 }
 
 /// Executes `SCRIPT LOAD`, `SCRIPT EXISTS` or `SCRIPT FLUSH`.
-fn handle_script_subcommand(args: Args) -> Result<OpResult> {
+pub fn execute_script_subcommand(args: Args) -> Result<OpResult> {
     let subcommand = args.get(1).to_ascii_uppercase();
 
     match subcommand.as_slice() {
         b"LOAD" if args.len() == 3 => {
             let script = cache::load(args.get(2), Retention::Pinned)?;
-            Ok(OpResult::Bytes(script.sha1))
+            Ok(OpResult::Bytes(script.sha1.clone()))
         }
         b"EXISTS" if args.len() >= 3 => {
             let mut results = Vec::new();
@@ -146,11 +157,12 @@ fn handle_script_subcommand(args: Args) -> Result<OpResult> {
 ///
 /// `args` holds the number of keys, then the keys (`KEYS`), and then the other arguments (`ARGV`).
 fn run_until_committed(
-    script: &AstNode,
+    script: &Script,
     args: Args,
     node: &Node,
     state: &mut ConnectionState,
-) -> Result<OpResult> {
+    reply: &mut ReplyEncoder,
+) -> Result<()> {
     let key_count: usize = parse_unsigned(args.get(0)).ok_or_else(not_an_integer)?;
     let values: Vec<Value> = args.skip(1).iter().map(Value::from).collect();
     let Some((keys, argv)) = values.split_at_checked(key_count) else {
@@ -158,39 +170,72 @@ fn run_until_committed(
     };
 
     let started_at = Instant::now();
-    while started_at.elapsed() < RETRY_TIMEOUT {
-        let mut transaction = ScriptTransaction::new(node, state);
-        let run = evaluator::run(script, keys, argv, &mut |args| transaction.execute(args));
-        if transaction.is_aborted() {
-            return run.result;
+    loop {
+        if let Some(result) = try_run(script, keys, argv, ScriptTransaction::new(node, state))? {
+            reply.result(&sanitize_result(result));
+            return Ok(());
+        }
+        if started_at.elapsed() >= RETRY_TIMEOUT {
+            return Err(Error::refused(format!(
+                "the script could not commit within {RETRY_TIMEOUT:?}, because other clients kept \
+                 changing its keys; retry later ({NOTHING_CHANGED})"
+            )));
         }
 
-        // An error of the server promises that nothing was changed.
-        if run.has_hit_limit {
-            transaction.discard_writes();
+        let mut eval: Vec<&[u8]> = vec![b"EVAL", &script.source];
+        eval.extend(args.iter());
+        let request = RelayRequest {
+            args: &eval,
+            database: state.database,
+            format: reply.format,
+            retry_timeout: RETRY_TIMEOUT,
+        };
+        if let Some(leaders_reply) = node.relay_script(&request, state)? {
+            reply.out.extend_from_slice(&leaders_reply);
+            return Ok(());
         }
 
-        // Commit even if the script has failed. Its earlier writes must stay, and the failure may
-        // be due to an inconsistent read, in which case the commit fails and the script is retried.
-        if transaction.try_commit()? {
-            // The script's own error is a result like any other, and promises nothing.
-            return match run.result {
-                Err(error) if !run.has_hit_limit => Ok(OpResult::Error(error.to_string())),
-                result => result,
-            };
-        }
+        // A stale read may return a value that has expired, which would conflict every time.
+        state.set_allows_stale_reads(false);
     }
-    Err(Error::refused(format!(
-        "the script could not commit within {RETRY_TIMEOUT:?}, because other clients kept \
-         changing its keys; retry later (nothing was changed)"
-    )))
+}
+
+/// Runs a script once. Returns `None`, and changes nothing, if another client has changed a key
+/// that the script has used.
+fn try_run(
+    script: &Script,
+    keys: &[Value],
+    argv: &[Value],
+    mut transaction: ScriptTransaction,
+) -> Result<Option<OpResult>> {
+    let run = evaluator::run(&script.tree, keys, argv, &mut |args| transaction.execute(args));
+    if transaction.is_aborted() {
+        return run.result.map(Some);
+    }
+
+    // An error of the server promises that nothing was changed.
+    if run.has_hit_limit {
+        transaction.discard_writes();
+    }
+
+    // Commit even if the script has failed. Its earlier writes must stay, and the failure may be
+    // due to an inconsistent read, in which case the commit fails and the script is retried.
+    if !transaction.try_commit()? {
+        return Ok(None);
+    }
+
+    // The script's own error is a result like any other, and promises nothing.
+    match run.result {
+        Err(error) if !run.has_hit_limit => Ok(Some(OpResult::Error(error.to_string()))),
+        result => result.map(Some),
+    }
 }
 
 /// Removes line breaks and false promises from the statuses and errors in a script's result.
 ///
 /// RESP ends a status or an error at the first line break, so a client would read the remaining
 /// text as the reply to its next request.
-pub fn sanitize_result(result: OpResult) -> OpResult {
+fn sanitize_result(result: OpResult) -> OpResult {
     match result {
         OpResult::Status(status) => OpResult::Status(to_single_line(&status)),
         OpResult::RawError(error) => OpResult::RawError(disown_promise(to_single_line(&error))),

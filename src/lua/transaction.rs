@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::dates::time_reply;
-use crate::base::error::{Error, Result};
+use crate::base::error::{Code, Error, NOT_STORED, Result};
 use crate::command::operation::atomic::{check_atomic_limits, evaluate_all};
 use crate::command::operation::{CurrentValue, Expiry, Mutation, OpResult, Operation};
 use crate::command::{
@@ -210,6 +210,10 @@ impl<'n> ScriptTransaction<'n> {
         if self.copies.contains_key(key) {
             return Ok(());
         }
+
+        // A stopping node would refuse the commit anyway. On a leader that has resigned, the read
+        // would first wait for the successor, and hold up a follower that has relayed this script.
+        self.node.stop.check(Code::ClusterDown, NOT_STORED)?;
 
         let found = self.node.watch_and_get(key, &mut self.watched, self.state);
         let copy = match found.map_err(reword_watch_error)? {

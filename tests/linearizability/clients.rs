@@ -22,6 +22,14 @@ const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 /// How long a client waits for a connection or a reply before it gives up on the server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Does what `GETSET` does. Run twice, it would return its own value, which the checker notices.
+const SWAP_SCRIPT: &str =
+    r#"local old = redis.call("GET", KEYS[1]) redis.call("SET", KEYS[1], ARGV[1]) return old"#;
+
+/// Does what `DELIFEQ` does, in the way in which libraries release a lock.
+const RELEASE_SCRIPT: &str =
+    r#"return redis.call("GET", KEYS[1]) == ARGV[1] and redis.call("DEL", KEYS[1]) or 0"#;
+
 /// One client, with at most one connection and one operation in flight.
 ///
 /// The methods that record an operation return whether it completed, whatever its result was.
@@ -82,11 +90,11 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Executes a randomly chosen read-modify-write operation.
+    /// Executes a randomly chosen read-modify-write operation, as a command or as a script.
     pub fn change(&mut self, key: &str, random: &mut Random) -> bool {
         let value = self.recorder.unique_value();
 
-        match random.below(4) {
+        match random.below(6) {
             0 => {
                 let command = format!("SET {key} {value} NX");
                 self.write_if(key, &command, Condition::Absent, Some(value))
@@ -99,7 +107,12 @@ impl<'a> Session<'a> {
                 let command = format!("DELIFEQ {key} {}", self.last_read);
                 self.write_if(key, &command, Condition::Equals(self.last_read), None)
             }
-            _ => self.swap(key, value),
+            3 => {
+                let command = format!("EVAL '{RELEASE_SCRIPT}' 1 {key} {}", self.last_read);
+                self.write_if(key, &command, Condition::Equals(self.last_read), None)
+            }
+            4 => self.swap(key, &format!("EVAL '{SWAP_SCRIPT}' 1 {key} {value}"), value),
+            _ => self.swap(key, &format!("GETSET {key} {value}"), value),
         }
     }
 
@@ -123,12 +136,12 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Puts a value and reads the previous one atomically.
+    /// Sends `command`, which must put `value` and return the previous value atomically.
     ///
     /// To the checker, this is a successful compare-and-set from the state that the reply reveals.
     /// Without a reply, it is an ordinary put.
-    fn swap(&mut self, key: &str, value: Value) -> bool {
-        self.record(&[key], &format!("GETSET {key} {value}"), Operation::Put(value), |reply| {
+    fn swap(&mut self, key: &str, command: &str, value: Value) -> bool {
+        self.record(&[key], command, Operation::Put(value), |reply| {
             let condition = match value_of(reply) {
                 Some(previous) => Condition::Equals(previous),
                 None => Condition::Absent,
@@ -200,9 +213,13 @@ impl<'a> Session<'a> {
             last_reply = Response::read(connection).map_err(|_| Outcome::Unknown)?;
         }
 
-        // Only an error that says "not stored" promises that the write did not take effect.
+        // Only these words promise that the write did not take effect.
         match last_reply {
-            Response::Error(_, reason) if reason.contains("not stored") => Err(Outcome::Dropped),
+            Response::Error(_, reason)
+                if reason.contains("not stored") || reason.ends_with("(nothing was changed)") =>
+            {
+                Err(Outcome::Dropped)
+            }
             Response::Error(..) => Err(Outcome::Unknown),
             reply => Ok(reply),
         }

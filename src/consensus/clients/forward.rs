@@ -60,9 +60,10 @@
 //!
 //! ## What is left out
 //!
-//! Followers do not relay entries for the leader. They do not redirect clients with `MOVED`, which
-//! is the approach of the paper (§8). Nor do they proxy each client over a connection of its
-//! own: without batching, a write would cost the leader several times as much CPU time.
+//! Followers do not pass on entries for the leader. They do not redirect clients with `MOVED`,
+//! which is the approach of the paper (§8). Nor do they proxy each client over a connection of its
+//! own: without batching, a write would cost the leader several times as much CPU time. The
+//! exception is a script that has met a conflict, in `relay`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

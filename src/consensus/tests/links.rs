@@ -29,8 +29,13 @@ pub(super) struct TestLink {
 /// The node's end.
 impl TestLink {
     pub(super) fn connect(node: &TestNode, peer: NodeId) -> TestLink {
+        TestLink::connect_at(node, peer, "")
+    }
+
+    /// Like [`TestLink::connect`], for a peer that also serves clients at `address`.
+    pub(super) fn connect_at(node: &TestNode, peer: NodeId, address: &str) -> TestLink {
         let link_id = LinkId(peer);
-        let handle = Arc::new(PeerHandle::new(link_id, ""));
+        let handle = Arc::new(PeerHandle::new(link_id, address));
         handle.set_connected(&hello_from(peer));
         node.consensus.links.insert(Arc::clone(&handle));
 
@@ -158,10 +163,19 @@ impl TestLink {
 
     /// Replies to the forwarded write in flight that it is in the entry at `index`.
     pub(super) fn report_appended(&mut self, index: Index) {
+        self.report_result(index, OpResult::List(vec![OpResult::Ok]));
+    }
+
+    /// Like [`TestLink::report_appended`], for a transaction whose watched key has changed.
+    pub(super) fn report_conflict(&mut self, index: Index) {
+        self.report_result(index, OpResult::Null);
+    }
+
+    fn report_result(&mut self, index: Index, result: OpResult) {
         self.reply(PeerReply::Forward(ForwardReply {
             term: FOLLOWER_TERM,
             appended: Some(AppendedRange { first_index: index, last_index: index }),
-            results: vec![OpResult::List(vec![OpResult::Ok])],
+            results: vec![result],
             ..ForwardReply::default()
         }));
     }

@@ -5,8 +5,9 @@ use kvstore::random::Random;
 
 use super::random_scripts::generate_script;
 use crate::common::{
-    Node, RaftCluster, RawConnection, Redis, Server, WAIT_TIMEOUT, assert_like, have_redis,
-    in_threads, pick, poll, require, seed_or, start_and_connect,
+    FAST_ELECTIONS, Node, PASSWORD, RaftCluster, RawConnection, Redis, Server, WAIT_TIMEOUT,
+    assert_like, have_redis, in_threads, pick, require, seed_or, start_and_connect, wait_until,
+    wait_until_ready,
 };
 
 /// Reads and writes in separate calls, so it would lose increments if scripts were not atomic.
@@ -33,22 +34,65 @@ fn concurrent_scripts_lose_no_increment() {
     server.connect().expect_value("key", (CLIENTS * INCREMENTS_PER_CLIENT).to_string());
 }
 
+/// Only the followers have loaded the script, so the leader knows it once one of them has relayed
+/// it. The clients differ in their database and their version of RESP, and share the relays.
 #[test]
-fn scripts_on_all_nodes_lose_no_increment() {
-    const NODES: usize = 3;
-    const INCREMENTS_PER_NODE: usize = 30;
+fn scripts_on_a_busy_key_all_succeed_at_followers_with_the_settings_of_their_clients() {
+    const CLIENTS: usize = 8;
+    const DATABASES: usize = 2;
+    const ROUNDS_MIN: usize = 10;
+    const SCRIPT: &str =
+        r#"return {redis.call("INCR", "hits"), redis.call("GETDEL", KEYS[1]), false}"#;
 
-    let cluster = RaftCluster::start_patient(NODES, WAIT_TIMEOUT);
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
 
-    in_threads(NODES, |index| {
-        for _ in 0..INCREMENTS_PER_NODE {
-            let reply =
-                poll("the script runs without a conflict", || try_increment(&cluster[index]));
-            assert_eq!(reply, "nil");
-        }
+    let counts = in_threads(CLIENTS, |client| {
+        let mut leader = cluster[0].connect();
+        let mut follower = cluster[1 + client / 4].connect();
+        let database = client % DATABASES;
+        let (version, null) = if client % 4 < 2 { (2, "nil") } else { (3, "_") };
+        follower.check(&format!("HELLO {version}; SELECT {database}; READONLY -> …; +OK; +OK"));
+        let hash = follower.query(&format!("SCRIPT LOAD '{SCRIPT}'"));
+
+        let mut rounds = 0;
+        wait_until("a script has been relayed", || {
+            let requests = format!("SET {client} x; EVALSHA {hash} 1 {client}; GET {client}");
+            follower.check(&format!("{requests} -> +OK; [:…, 'x', {null}]; {null}"));
+
+            rounds += 1;
+            rounds >= ROUNDS_MIN && leader.query(&format!("SCRIPT EXISTS {hash}")) == "[:1]"
+        });
+        rounds
     });
 
-    assert_eq!(cluster.query("GET hits"), (NODES * INCREMENTS_PER_NODE).to_string());
+    for database in 0..DATABASES {
+        let hits: usize = counts.iter().skip(database).step_by(DATABASES).sum();
+        cluster[0].connect().check(&format!("SELECT {database}; GET hits -> +OK; '{hits}'"));
+    }
+}
+
+#[test]
+fn a_follower_relays_a_script_to_a_leader_that_has_a_password() {
+    let configure_node =
+        || Node::raft().with(&["--request-timeout=60"]).env("KVSTORE_PASSWORD", PASSWORD);
+    let connect = |node: &Node| {
+        let mut connection = node.connect();
+        connection.check(&format!("AUTH '{PASSWORD}' -> +OK"));
+        connection
+    };
+    let leader = configure_node().with(&[FAST_ELECTIONS]).start();
+    let follower = configure_node().with(&["--election-timeout=60000"]).peer(leader.port).start();
+    wait_until_ready(&follower);
+    let hash = connect(&follower).call(&[b"SCRIPT", b"LOAD", INCREMENT.as_bytes()]);
+
+    in_threads(4, |_| {
+        let mut to_leader = connect(&leader);
+        let mut to_follower = connect(&follower);
+        wait_until("the leader has received the script", || {
+            to_follower.check(&format!("EVALSHA {hash} 1 hits -> nil"));
+            to_leader.query(&format!("SCRIPT EXISTS {hash}")) == "[:1]"
+        });
+    });
 }
 
 #[test]
@@ -205,14 +249,6 @@ pub(super) fn eval(connection: &mut RawConnection, script: &str, args: &[&[u8]])
     let mut request = vec![b"EVAL", script.as_bytes(), b"1", b"key"];
     request.extend(args);
     connection.call(&request)
-}
-
-/// Runs [`INCREMENT`] on the key `hits`, and returns the reply. Returns `None` if the node has
-/// given up because other clients kept changing the key.
-fn try_increment(node: &Node) -> Option<String> {
-    let request = [b"EVAL", INCREMENT.as_bytes(), b"1", b"hits"];
-    let reply = node.connect().call(&request);
-    if reply.ends_with("(nothing was changed)") { None } else { Some(reply) }
 }
 
 /// Evaluates more distinct scripts than the 500 that a node caches.

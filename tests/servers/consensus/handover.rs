@@ -2,6 +2,9 @@
 
 use crate::common::{RaftCluster, query, under_load, wait_until};
 
+/// A follower forwards the first, and relays the second after a conflict.
+const INCREMENTS: [&str; 2] = ["INCR visits", r#"EVAL 'return redis.call("INCR", "visits")' 0"#];
+
 fn read_visits(cluster: &RaftCluster) -> usize {
     cluster.query("GET visits").parse().expect("a number")
 }
@@ -27,9 +30,10 @@ fn stopping_the_leader_leaves_no_write_at_a_follower_unknown() {
             CLIENTS,
             |index, should_continue| {
                 let mut connection = followers[index % 2].connect();
+                let increment = INCREMENTS[index / 2 % 2];
                 let mut count = 0;
                 while should_continue() {
-                    connection.check("INCR visits -> :…");
+                    connection.check(&format!("{increment} -> :…"));
                     count += 1;
                 }
                 count

@@ -22,6 +22,7 @@ const PIECE_LEN: usize = 8;
 /// - If a follower forwarded an `INCR` again after its leader had died, it could count twice.
 /// - If `WATCH` missed a write at another node, two clients could both turn 5 into 6.
 /// - `APPEND` records the order of all writes, so a lost, repeated or reordered one stays visible.
+///   About half are made by a script, which a follower relays after a conflict.
 #[test]
 fn transactions_are_atomic_while_nodes_are_killed_and_paused() {
     const CLIENTS: usize = 8;
@@ -129,10 +130,16 @@ fn increment_both_counters(session: &mut Session, report: &mut Report) {
 
 /// Appends a piece that no other request appends. Returns `None` if the outcome is unknown.
 fn append_unique_piece(session: &mut Session) -> Option<Append> {
-    let piece = format!("{:0PIECE_LEN$}", session.recorder.unique_value());
+    let number = session.recorder.unique_value();
+    let piece = format!("{number:0PIECE_LEN$}");
+    let request = if number.is_multiple_of(2) {
+        format!("APPEND log {piece}")
+    } else {
+        format!(r#"EVAL 'return redis.call("APPEND", "log", ARGV[1])' 0 {piece}"#)
+    };
 
     let start = session.recorder.now();
-    let new_len = match session.send(&format!("APPEND log {piece}")) {
+    let new_len = match session.send(&request) {
         Ok(reply) => Some(format_reply(reply).parse().expect("the reply is a length")),
         Err(Outcome::Dropped) => None,
         Err(_) => return None,

@@ -9,8 +9,8 @@ use crate::linearizability::{Recorder, Session};
 /// Keys that get only reads and plain puts.
 pub const PLAIN_KEYS: &[&str] = &["a", "b", "c", "d", "e"];
 
-/// The plain keys, and two that get conditional writes such as `SET … NX` instead of puts. There
-/// are few keys, so that operations on the same key often overlap.
+/// The plain keys, and two that get scripts and conditional writes such as `SET … NX` instead of
+/// puts. There are few keys, so that operations on the same key often overlap.
 pub const ALL_KEYS: &[&str] = &["a", "b", "c", "d", "e", "lock", "other-lock"];
 
 const CLIENTS: usize = 9;

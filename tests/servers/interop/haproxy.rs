@@ -16,6 +16,8 @@ use crate::common::{
     under_load, wait_for_text, wait_until,
 };
 
+const MANUAL_PAGE: &str = "src/book/manual/balancing.md";
+
 /// A configuration with one proxy for each kind of health check. `redis` sends `PING`, `http` gets
 /// `/readyz`, and `named` gets `/readyz` with a `Host` that no node knows.
 const CHECKS: &str = r#"
@@ -125,6 +127,22 @@ fn the_documented_configuration_works_with_raft() {
     proxy.wait_until_served_by(&[follower_port, isolated_port]);
 }
 
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn the_documented_check_sends_all_clients_to_the_leader() {
+    require!(have("haproxy", "haproxy"));
+    let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
+    let ports = [0, 1, 2].map(|index| cluster[index].port);
+    let blocks = code_blocks(MANUAL_PAGE, "haproxy");
+    let configuration = blocks[0].replace("option httpchk GET /readyz", &blocks[1]);
+
+    let proxy = HaProxy::start_on_ports(configuration, ports);
+
+    for (port, state) in ports.into_iter().zip(["UP", "DOWN", "DOWN"]) {
+        proxy.wait_for_states(port, [state]);
+    }
+}
+
 /// The followers are not ready during a handover. Each stop has a chance that a check sees that.
 #[test]
 #[ignore = "drives a program that a base system lacks"]
@@ -197,8 +215,11 @@ impl HaProxy {
     /// Starts the manual's proxy, which is named `kvstore`, in front of the nodes at `ports`.
     /// Each node is named after its port.
     fn start_as_documented(ports: [u16; 3]) -> HaProxy {
-        let mut configuration = code_blocks("src/book/manual/balancing.md", "haproxy").remove(0);
+        HaProxy::start_on_ports(code_blocks(MANUAL_PAGE, "haproxy").remove(0), ports)
+    }
 
+    /// Like [`Self::start_as_documented`], for a variant of the manual's configuration.
+    fn start_on_ports(mut configuration: String, ports: [u16; 3]) -> HaProxy {
         for (documented, actual) in [
             ("node0 localhost:8080", format!("{0} localhost:{0}", ports[0])),
             ("node1 localhost:8081", format!("{0} localhost:{0}", ports[1])),

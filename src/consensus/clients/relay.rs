@@ -1,0 +1,224 @@
+//! A follower *relays* a script that has met a conflict: it has the leader run the script.
+//!
+//! A rate limiter's clients all run a script on the key `hits`. Follower B reads 5 from its store,
+//! and asks leader A to store 6 unless the key has changed. But B's store trails A's log, where the
+//! key is at 9 by now. As long as the key stays busy, every further attempt of B would lose too.
+//!
+//! So after one conflict, B sends A an `EVAL` as any client would, and passes the reply on. That
+//! needs no new peer message, and a slow script holds up no link. The conflict has just arrived
+//! over the link, so a relay does not get around a simulated partition.
+//!
+//! # Invariants
+//!
+//! - **A script takes effect at most once.** B runs it again only if it was never sent, or if A
+//!   replies that nothing was changed. This is the no-resend rule of [`super::forward`].
+//! - **A connection's writes stay in order.** B sends the script once the connection's earlier
+//!   writes are committed. If no reply comes, A may still run the script at any time, and no later
+//!   write could be sure to follow it. So B executes nothing more for that client's connection.
+//! - **A leader that is stopped answers the script first.** B does not reply to its notice while a
+//!   [`Reservation`] for it exists: see [`crate::consensus::departure`].
+//!
+//! # What is left out
+//!
+//! A `RENAME` is not relayed, and a transaction after `WATCH` cannot be, because its client does
+//! the reading. If A has no connection to spare, B keeps trying by itself.
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use log::debug;
+
+use super::relay_connection::RelayConnection;
+use crate::base::error::{Code, Error, OUTCOME_UNKNOWN, Refusal, promises_no_change};
+use crate::base::locks::{lock, unpoisoned};
+use crate::base::platform::open_files_max;
+use crate::base::types::NodeId;
+use crate::config::Configuration;
+use crate::consensus::driver::Driver;
+use crate::consensus::links::Links;
+use crate::consensus::report::unavailable::Refusals;
+use crate::protocol::ReplyFormat;
+
+/// How many scripts a node relays at once. Each takes one of the leader's `--max-connections`.
+const CONNECTIONS_MAX: usize = 64;
+
+/// A script for the leader, with the settings of its client's connection.
+pub(crate) struct RelayRequest<'a> {
+    /// The whole request, beginning with `EVAL`.
+    pub(crate) args: &'a [&'a [u8]],
+    pub(crate) database: u8,
+    pub(crate) format: ReplyFormat,
+    /// For how long the leader may keep running the script, before it waits for the commit.
+    pub(crate) retry_timeout: Duration,
+}
+
+/// A complete reply in RESP, as the leader has sent it.
+pub(crate) type EncodedReply = Vec<u8>;
+
+/// What has become of a relayed script.
+pub(crate) enum RelayOutcome {
+    /// The script is over, and any writes of it are committed.
+    Replied(EncodedReply),
+    /// The script has changed nothing, and may be run again.
+    NotRun,
+    /// The script has taken effect, or still may. This is the error for its client.
+    Unknown(Refusal),
+}
+
+/// A node's connections for relayed scripts, which all of its clients share.
+pub(crate) struct Relay {
+    driver: Arc<Driver>,
+    links: Arc<Links>,
+    refusals: Arc<Refusals>,
+    configuration: Configuration,
+    connections_max: usize,
+    /// No other lock is taken under this one.
+    pool: Mutex<Pool>,
+    reservation_ended: Condvar,
+}
+
+#[derive(Default)]
+struct Pool {
+    idle: Vec<RelayConnection>,
+    /// The leader of each [`Reservation`].
+    reserved_for: Vec<NodeId>,
+}
+
+/// The right to relay one script.
+pub(crate) struct Reservation<'r> {
+    relay: &'r Relay,
+    leader: NodeId,
+    /// Returns to the pool, so it is taken out of here while a request is unanswered.
+    connection: Option<RelayConnection>,
+}
+
+impl Relay {
+    pub(crate) fn new(
+        driver: Arc<Driver>,
+        links: Arc<Links>,
+        refusals: Arc<Refusals>,
+        configuration: &Configuration,
+    ) -> Self {
+        // Of the file descriptors that clients cannot take, leave most to the log and the links.
+        let files_max = open_files_max().unwrap_or(usize::MAX);
+        let spare_files = files_max.saturating_sub(configuration.connections_max);
+
+        Relay {
+            driver,
+            links,
+            refusals,
+            configuration: configuration.clone(),
+            connections_max: (spare_files / 4).clamp(1, CONNECTIONS_MAX),
+            pool: Mutex::default(),
+            reservation_ended: Condvar::new(),
+        }
+    }
+
+    /// Prepares a connection to the leader for `request`, without sending the script. Returns
+    /// `None` if this node is the leader, or cannot reach it.
+    pub(crate) fn connect(&self, request: &RelayRequest) -> Option<Reservation<'_>> {
+        let leader = self.driver.known_leader()?;
+        let link =
+            self.links.handles().into_iter().find(|link| link.connected_id() == Some(leader))?;
+        let address = link.address();
+
+        let mut reservation = self.reserve(leader)?;
+        if let Err(error) = reservation.prepare(&address, request) {
+            debug!("cannot relay a script to the leader at {address}: {error}");
+            return None;
+        }
+        Some(reservation)
+    }
+
+    /// Whether this node has sent `leader` a script that is unanswered, or is about to.
+    pub(crate) fn is_in_flight_to(&self, leader: NodeId) -> bool {
+        lock(&self.pool).reserved_for.contains(&leader)
+    }
+
+    /// Waits until fewer than `connections_max` scripts are being relayed.
+    fn reserve(&self, leader: NodeId) -> Option<Reservation<'_>> {
+        let (mut pool, wait) = unpoisoned(self.reservation_ended.wait_timeout_while(
+            lock(&self.pool),
+            self.configuration.raft.request_timeout,
+            |pool| pool.reserved_for.len() >= self.connections_max,
+        ));
+        if wait.timed_out() {
+            return None;
+        }
+
+        pool.reserved_for.push(leader);
+        pool.idle.retain(|connection| connection.leader() == leader);
+        Some(Reservation { relay: self, leader, connection: pool.idle.pop() })
+    }
+
+    fn report_unknown_outcome(&self) -> RelayOutcome {
+        let error = self.refusals.outcome_unknown_error();
+        let message = format!("{error}. The script was passed to the leader; reconnect to go on");
+        RelayOutcome::Unknown(Error::refused_as(Code::OutcomeUnknown, message).refusal())
+    }
+}
+
+impl Reservation<'_> {
+    fn prepare(&mut self, address: &str, request: &RelayRequest) -> io::Result<()> {
+        let Relay { driver, configuration, .. } = self.relay;
+
+        let connection = match self.connection.take() {
+            Some(connection) if connection.is_open() => connection,
+            _ => RelayConnection::open(address, self.leader, configuration, driver.threads())?,
+        };
+        connection.adopt_settings(request)?;
+
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Sends the script, and waits for the leader's reply.
+    pub(crate) fn run_script(mut self, request: &RelayRequest) -> RelayOutcome {
+        // A leader's notice first makes this node forget that leader, and then waits for the
+        // reservations. So either this check fails, or the leader stays until it has replied.
+        if self.relay.driver.known_leader() != Some(self.leader) {
+            return RelayOutcome::NotRun;
+        }
+        let Some(connection) = self.connection.take().filter(RelayConnection::is_open) else {
+            return RelayOutcome::NotRun;
+        };
+
+        let Ok(reply) = connection.run_script(request) else {
+            return self.relay.report_unknown_outcome();
+        };
+        self.connection = Some(connection);
+
+        // A script cannot return an error that passes for the leader's promise: see `crate::lua`.
+        match parse_error(&reply) {
+            Some((Code::ClusterDown, message)) if promises_no_change(message) => {
+                RelayOutcome::NotRun
+            }
+            Some((Code::General, message)) if message.starts_with(OUTCOME_UNKNOWN) => {
+                self.relay.report_unknown_outcome()
+            }
+            _ => RelayOutcome::Replied(reply),
+        }
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut pool = lock(&self.relay.pool);
+        if let Some(connection) = self.connection.take() {
+            pool.idle.push(connection);
+        }
+        if let Some(index) = pool.reserved_for.iter().position(|id| *id == self.leader) {
+            pool.reserved_for.swap_remove(index);
+        }
+
+        self.relay.reservation_ended.notify_one();
+    }
+}
+
+/// Returns the code and the message of `reply`, if it is an error.
+fn parse_error(reply: &[u8]) -> Option<(Code, &str)> {
+    let line = str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
+    let (prefix, message) = line.trim_end().split_once(' ')?;
+    Some((Code::from_resp_prefix(prefix), message))
+}
