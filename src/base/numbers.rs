@@ -11,6 +11,12 @@ use crate::base::error::{Error, Result};
 /// How many digits after the decimal point are kept. Redis prints as many.
 const FRACTION_DIGITS: usize = 17;
 
+/// The length of the longest integer, `i64::MIN`. A longer text is refused without being read.
+const INTEGER_BYTES_MAX: usize = 20;
+
+/// The same for a decimal number. Redis has this limit too.
+const DECIMAL_BYTES_MAX: usize = 5 * 1024 - 1;
+
 /// A decimal number, multiplied by 10 to the power of [`FRACTION_DIGITS`]. That leaves room for 21
 /// digits before the point.
 type FixedPoint = i128;
@@ -19,7 +25,7 @@ type FixedPoint = i128;
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = matches!(digits, [b'1'..=b'9', ..]) || bytes == b"0";
-    if !is_canonical {
+    if !is_canonical || bytes.len() > INTEGER_BYTES_MAX {
         return None;
     }
 
@@ -40,6 +46,9 @@ pub fn not_an_integer() -> Error {
 /// Adds two decimal numbers, and formats the sum. Fails if either is not a number, or if the sum is
 /// not finite.
 pub fn decimal_sum(left: &[u8], right: &[u8]) -> Result<String> {
+    if left.len().max(right.len()) > DECIMAL_BYTES_MAX {
+        return Err(not_a_float());
+    }
     if let Some(sum) = fixed_point_sum(left, right) {
         return Ok(format_decimal(sum));
     }
@@ -47,8 +56,12 @@ pub fn decimal_sum(left: &[u8], right: &[u8]) -> Result<String> {
     // The numbers are invalid, or out of range for fixed point, such as `1e30`.
     match float_sum(left, right) {
         Some(sum) if sum.is_finite() => Ok(sum.to_string()),
-        _ => Err(Error::refused("value is not a valid float")),
+        _ => Err(not_a_float()),
     }
+}
+
+fn not_a_float() -> Error {
+    Error::refused("value is not a valid float")
 }
 
 fn fixed_point_sum(left: &[u8], right: &[u8]) -> Option<FixedPoint> {

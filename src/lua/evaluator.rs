@@ -27,12 +27,12 @@ use std::sync::Arc;
 use super::ast::{AssignTarget, AstKind, AstNode, CallResults};
 use super::operators::Operator;
 use super::table::LuaTable;
-use super::values::{Value, invalid_arguments_error};
+use super::values::{Value, invalid_arguments_error, parsing_cost};
 use crate::base::error::{Error, Result};
 use crate::command::operation::OpResult;
 
 /// The total cost that one run of a script may incur. One unit stands for roughly one byte of
-/// memory: creating a string costs its length.
+/// memory: creating a string costs its length. Comparing or parsing a long one has a cost too.
 const BUDGET: usize = 64 * 1024 * 1024;
 
 /// The cost of evaluating a node or declaring a variable. This is at least the size of an
@@ -366,6 +366,7 @@ impl<'s> Evaluator<'s> {
             step => step.clone(),
         };
         let state = [self.stack[base].clone(), self.stack[base + 1].clone(), step];
+        self.charge(parsing_cost(&state))?;
         let [Some(number), Some(limit), Some(step)] = state.each_ref().map(Value::to_number) else {
             return Err(invalid_arguments_error("for", &state));
         };
@@ -391,6 +392,8 @@ impl<'s> Evaluator<'s> {
             Value::Number(previous_key.to_number().unwrap_or(0.0) + 1.0)
         };
         let element = table.get(&key);
+        let cost = table.lookup_cost(&previous_key) + table.lookup_cost(&key);
+        self.charge(cost)?;
         self.stack[base + 2] = key.clone();
 
         if element == Value::Nil {
@@ -507,6 +510,16 @@ impl<'s> Evaluator<'s> {
         }
     }
 
+    /// Returns `table[key]`.
+    pub fn get_element(&mut self, table: &Value, key: &Value) -> Result<Value> {
+        let table = self.table_mut(table)?;
+        let element = table.get(key);
+
+        let cost = table.lookup_cost(key);
+        self.charge(cost)?;
+        Ok(element)
+    }
+
     /// Performs `table[key] = value`.
     pub fn set_element(&mut self, table: &Value, key: &Value, value: &Value) -> Result<()> {
         let table = self.table_mut(table)?;
@@ -517,7 +530,7 @@ impl<'s> Evaluator<'s> {
         }
         table.set(key.clone(), value.clone());
 
-        // A long key takes longer to compare with the other keys.
-        self.charge(ELEMENT_COST + key.string_len() / STEP_COST)
+        let cost = ELEMENT_COST + table.lookup_cost(key);
+        self.charge(cost)
     }
 }

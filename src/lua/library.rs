@@ -8,7 +8,9 @@ use std::sync::Arc;
 use super::evaluator::{ELEMENT_COST, Evaluator};
 use super::format::format;
 use super::redis_api::OnCommandError;
-use super::values::{Value, invalid_arguments_error, parse_number, to_integer, total_string_len};
+use super::values::{
+    Value, invalid_arguments_error, parse_number, parsing_cost, to_integer, total_string_len,
+};
 use crate::base::error::{Error, Result};
 
 /// The names of all built-in functions.
@@ -39,6 +41,8 @@ impl Evaluator<'_> {
 
     /// Calls a built-in function that has one result.
     pub fn call_builtin(&mut self, name: &str, arguments: &[Value]) -> Result<Value> {
+        self.charge(parsing_cost(numeric_arguments(name, arguments)))?;
+
         match (name, arguments) {
             ("redis.call", _) => self.redis_call(arguments, OnCommandError::Raise),
             ("redis.pcall", _) => self.redis_call(arguments, OnCommandError::Return),
@@ -75,6 +79,8 @@ impl Evaluator<'_> {
 
     /// `unpack(table [, first [, last]])`. By default, returns the whole sequence.
     pub fn unpack(&mut self, table: &Value, bounds: &[Value]) -> Result<Vec<Value>> {
+        self.charge(parsing_cost(bounds))?;
+
         let len = self.table_mut(table)?.sequence_len();
         let first = optional_integer_arg(bounds.first(), 1)?;
         let last = optional_integer_arg(bounds.get(1), len)?;
@@ -127,6 +133,17 @@ impl Evaluator<'_> {
         let removed = elements.remove(0);
         self.table_mut(table)?.set_sequence(index, elements);
         Ok(removed)
+    }
+}
+
+/// Returns the arguments that a built-in function converts to numbers, unless it charges for them
+/// itself.
+fn numeric_arguments<'a>(name: &str, arguments: &'a [Value]) -> &'a [Value] {
+    match (name, arguments) {
+        ("string.sub" | "table.remove", [_, positions @ ..]) => positions,
+        ("table.insert", [_, position @ .., _]) => position,
+        _ if name == "tonumber" || name.starts_with("math.") => arguments,
+        _ => &[],
     }
 }
 

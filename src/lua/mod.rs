@@ -34,7 +34,7 @@
 //! - A script sees its own writes. Other clients see all of them or none.
 //! - As in Redis, an error in a script does not undo its earlier writes. They are discarded only
 //!   if the node itself cannot execute one of the commands, or ends the script at a limit.
-//! - Every step and every new string is charged to a budget, so every script ends.
+//! - Every step, and all work on long strings, is charged to a budget, so every script ends soon.
 //!
 //! # What is left out
 //!

@@ -4,7 +4,7 @@
 //! compute one value from the values of their children.
 
 use super::evaluator::{ELEMENT_COST, Evaluator, STEP_COST};
-use super::values::{Value, invalid_arguments_error, total_string_len};
+use super::values::{Value, invalid_arguments_error, parsing_cost, total_string_len};
 use crate::base::error::Result;
 
 /// The cost of an empty table, which allocates room for several elements at once.
@@ -87,7 +87,13 @@ impl Operator {
                 let shortest = operands.iter().map(Value::string_len).min().unwrap_or(0);
                 shortest / STEP_COST
             }
-            Operator::Index => total_string_len(operands) / STEP_COST,
+            Operator::Negate
+            | Operator::Add
+            | Operator::Subtract
+            | Operator::Multiply
+            | Operator::Divide
+            | Operator::Modulo
+            | Operator::Power => parsing_cost(operands),
             Operator::NewTable => NEW_TABLE_COST,
             Operator::FillTable => (operands.len() - 1) * ELEMENT_COST,
             _ => 0,
@@ -107,7 +113,7 @@ impl Evaluator<'_> {
 
             // Lua allows indexing a string. Here, that never finds anything.
             (Operator::Index, [Value::Str(_), _]) => Ok(Value::Nil),
-            (Operator::Index, [table, key]) => Ok(self.table_mut(table)?.get(key)),
+            (Operator::Index, [table, key]) => self.get_element(table, key),
             (Operator::Length, [table @ Value::Table(_)]) => {
                 let len = self.table_mut(table)?.sequence_len();
                 Ok(Value::Number(len as f64))

@@ -55,6 +55,11 @@ impl Evaluator<'_> {
         };
         self.charge(result.size_bytes())?;
 
+        // A long argument in the place of a number or an option was not only copied, but parsed.
+        if matches!(result, OpResult::Error(_)) {
+            self.charge(total_string_len(arguments))?;
+        }
+
         match result {
             OpResult::Error(message) if on_error == OnCommandError::Raise => {
                 Err(Error::refused(message))
@@ -132,10 +137,10 @@ impl Evaluator<'_> {
     }
 
     fn table_to_result(&mut self, table: &Value, depth: usize) -> Result<OpResult> {
-        if let Value::Str(error) = self.field(table, "err") {
+        if let Some(error) = self.copy_string_field(table, "err")? {
             return Ok(OpResult::RawError(String::from_utf8_lossy(&error).into()));
         }
-        if let Value::Str(status) = self.field(table, "ok") {
+        if let Some(status) = self.copy_string_field(table, "ok")? {
             return Ok(OpResult::Status(String::from_utf8_lossy(&status).into()));
         }
 
@@ -157,6 +162,16 @@ impl Evaluator<'_> {
         let table = self.new_table(Vec::new());
         self.set_element(&table, &Value::from(name), &Value::from(string))?;
         Ok(table)
+    }
+
+    /// Returns a copy of `value[name]` if that is a string, and charges for the copy.
+    fn copy_string_field(&mut self, value: &Value, name: &str) -> Result<Option<Vec<u8>>> {
+        let Value::Str(string) = self.field(value, name) else {
+            return Ok(None);
+        };
+
+        self.charge(string.len())?;
+        Ok(Some(string.to_vec()))
     }
 
     /// Returns `value[name]`, or `nil` if the value is not a table.

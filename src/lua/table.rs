@@ -8,6 +8,9 @@ use std::ops::Bound;
 
 use super::values::Value;
 
+/// How many bytes of a key can be compared for one unit of the budget.
+const COMPARED_BYTES_PER_UNIT: usize = 32;
+
 /// The contents of a table.
 #[derive(Default)]
 pub(super) struct LuaTable {
@@ -23,6 +26,13 @@ impl LuaTable {
     /// have length 1 or 3.
     pub fn sequence_len(&self) -> i64 {
         self.sequence_len
+    }
+
+    /// Returns what it costs to find `key`, beyond a step. A search compares it with a logarithmic
+    /// number of keys, and each comparison may read all of it.
+    pub fn lookup_cost(&self, key: &Value) -> usize {
+        let comparisons = 1 + self.elements.len().max(1).ilog2() as usize;
+        comparisons * (key.string_len() / COMPARED_BYTES_PER_UNIT)
     }
 
     /// Returns the element with this key, or `nil`.

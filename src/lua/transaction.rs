@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crate::base::dates::time_reply;
 use crate::base::error::{Code, Error, NOT_STORED, Result};
 use crate::command::operation::atomic::{check_atomic_limits, evaluate_all};
-use crate::command::operation::{CurrentValue, Expiry, Mutation, OpResult, Operation};
+use crate::command::operation::{Action, CurrentValue, Expiry, Mutation, OpResult, Operation};
 use crate::command::{
     Args, DataCommand, ParsedCommand, ResultCombiner, ServerCommand, find_command,
 };
@@ -181,6 +181,12 @@ impl<'n> ScriptTransaction<'n> {
         let (mutations, result_shape) = command.into_mutations();
         for operation in mutations.iter().filter_map(Mutation::operation) {
             self.watch_and_copy(operation.key)?;
+
+            // This parses two long numbers even if it then writes nothing, or only a short sum.
+            if let Action::IncrByFloat(increment) = operation.action {
+                let value = self.copies.get(operation.key).and_then(|copy| copy.value.as_ref());
+                self.add_to_size(value.map_or(0, Vec::len) + increment.len())?;
+            }
         }
 
         // Evaluate the command with the same code that `EXEC` uses, but let it read the copies.

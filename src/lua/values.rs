@@ -12,9 +12,11 @@ use crate::base::numbers::format_significant;
 /// The number of significant digits with which Lua 5.1 converts a number to a string (`%.14g`).
 const LUA_DIGITS: usize = 14;
 
-/// The length of the longest string that is parsed as a number. Parsing is not charged to the
-/// budget, so without a limit a loop could parse a huge string over and over.
+/// The length of the longest string that is parsed as a number.
 const NUMBER_BYTES_MAX: usize = 1_000;
+
+/// The cost of a step covers parsing a number of this length, which is enough for any `f64`.
+const FREE_NUMBER_BYTES: usize = 32;
 
 /// The number of argument types that [`invalid_arguments_error`] lists.
 const LISTED_TYPES_MAX: usize = 4;
@@ -131,6 +133,17 @@ pub(super) fn invalid_arguments_error(name: &str, arguments: &[Value]) -> Error 
 /// Returns the combined length of the strings among `values`.
 pub(super) fn total_string_len(values: &[Value]) -> usize {
     values.iter().map(Value::string_len).sum()
+}
+
+/// Returns what it costs to convert `values` to numbers, beyond the steps that produced them.
+pub(super) fn parsing_cost(values: &[Value]) -> usize {
+    let mut cost = 0;
+    for value in values {
+        if value.string_len() <= NUMBER_BYTES_MAX {
+            cost += value.string_len().saturating_sub(FREE_NUMBER_BYTES);
+        }
+    }
+    cost
 }
 
 /// Parses a number in a base from 2 to 36, ignoring whitespace around it.

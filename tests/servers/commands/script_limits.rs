@@ -108,6 +108,44 @@ fn a_script_is_charged_for_a_long_value_only_when_it_copies_it() {
     }
 }
 
+/// Each loop ends by itself, so only a charge for the length of the string can make it fail.
+#[test]
+fn a_script_is_charged_for_comparing_parsing_and_returning_long_strings() {
+    // The first line leaves less than 1 MiB of the budget, which is soon used up.
+    const SETUP: &str = "for i = 1, 63 do tostring(ARGV[1]) end
+        local text, number, result = ARGV[2], ARGV[3], {}
+        local seen, status = {[text] = true}, {ok = text}
+        redis.call('SET', KEYS[1], text)";
+
+    let (_server, mut connection) = start_for_slow_scripts();
+    let ballast = vec![b'x'; MIB];
+    let long_text = vec![b'x'; 100_000];
+    let long_number = format!("{:01000}", 1);
+
+    for statement in [
+        "for key in pairs(seen) do end",
+        "local found = seen[text]",
+        "local sum = number + 1",
+        "for j = 1, number do end",
+        "tonumber(number)",
+        "math.abs(number)",
+        "text:sub(number, 0)",
+        "unpack(seen, number)",
+        "redis.pcall('INCRBY', KEYS[1], number)",
+        "redis.pcall('INCRBYFLOAT', KEYS[1], 1)",
+        "result[i] = status",
+    ] {
+        let script = format!("{SETUP} for i = 1, 1000 do {statement} end return result");
+
+        let reply = eval(&mut connection, &script, &[&ballast, b"x", b"1"]);
+        assert!(reply.starts_with('['), "{statement} with short strings: {reply}");
+
+        let reply = eval(&mut connection, &script, &[&ballast, &long_text, long_number.as_bytes()]);
+        let has_hit_limit = reply.contains("too long") || reply.contains("64 MiB");
+        assert!(has_hit_limit, "{statement}: {reply:.100}");
+    }
+}
+
 /// Starts a server, and connects to it with a long timeout. Without optimization, a script needs
 /// seconds of processor time to use up its budget, which can take minutes on an overloaded machine.
 fn start_for_slow_scripts() -> (Server, RawConnection) {
