@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use super::ast::{AssignTarget, AstKind, AstNode, CallResults};
 use super::operators::Operator;
+use super::reply::ScriptReply;
 use super::table::LuaTable;
 use super::values::{Value, invalid_arguments_error, parsing_cost};
 use crate::base::error::{Error, Result};
@@ -106,13 +107,13 @@ pub(super) struct Evaluator<'s> {
     /// See [`ScriptRun::has_hit_limit`].
     has_hit_limit: bool,
     /// The reply to send if the script has called `error`.
-    pub raised_error: Option<OpResult>,
+    pub raised_error: Option<ScriptReply>,
     pub execute_command: &'s mut ExecuteCommand<'s>,
 }
 
 /// How one run of a script has ended.
 pub(super) struct ScriptRun {
-    pub result: Result<OpResult>,
+    pub result: Result<ScriptReply>,
     /// Whether the error in `result` comes from one of the server's limits, not from the script.
     pub has_hit_limit: bool,
 }
@@ -150,7 +151,7 @@ impl<'s> Evaluator<'s> {
         script: &'s AstNode,
         keys: &[Value],
         argv: &[Value],
-    ) -> Result<OpResult> {
+    ) -> Result<ScriptReply> {
         // The parser has resolved names on the assumption that these are declared in this order.
         let keys_table = self.new_table(keys.to_vec());
         let argv_table = self.new_table(argv.to_vec());
@@ -165,7 +166,7 @@ impl<'s> Evaluator<'s> {
 
         // Only a `return` leaves values on the stack. As in Redis, all but the first are ignored.
         let returned = self.stack.first().cloned().unwrap_or(Value::Nil);
-        self.lua_to_result(&returned, 0)
+        self.lua_to_reply(&returned, 0)
     }
 
     /// Records that the script has exceeded a limit, and returns the error that ends it.

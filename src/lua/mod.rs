@@ -40,8 +40,8 @@
 //!
 //! - Of Lua: `repeat`, global variables, variadic functions, calls without parentheses (`f{}`),
 //!   methods of tables, metatables, patterns, hexadecimal fractions, and most of the library.
-//! - Of Redis: `cjson` and the other bundled libraries, `EVAL` inside `MULTI`, RESP3 replies
-//!   (`{ double = 1.5 }`), and commands that name no keys, except `TIME` and `SELECT`.
+//! - Of Redis: `cjson` and the other bundled libraries, `EVAL` inside `MULTI`, `redis.setresp`, and
+//!   commands that name no keys, except `TIME` and `SELECT`.
 //!
 //! # Files
 //!
@@ -57,6 +57,7 @@
 //! | `values`, `table` | Lua's data types |
 //! | `operators`, `library`, `format` | Lua's operators and built-in functions |
 //! | `redis_api` | `redis.call`, and the conversions between Lua values and results |
+//! | `reply` | encodes what a script returns |
 
 mod ast;
 mod cache;
@@ -67,6 +68,7 @@ mod library;
 mod operators;
 mod parser;
 mod redis_api;
+mod reply;
 mod table;
 mod transaction;
 mod values;
@@ -81,6 +83,7 @@ use crate::consensus::clients::relay::RelayRequest;
 use crate::node::{ConnectionState, Node};
 use crate::protocol::ReplyEncoder;
 use cache::{Retention, Script};
+use reply::ScriptReply;
 use transaction::ScriptTransaction;
 use values::Value;
 
@@ -172,7 +175,7 @@ fn run_until_committed(
     let started_at = Instant::now();
     loop {
         if let Some(result) = try_run(script, keys, argv, ScriptTransaction::new(node, state))? {
-            reply.result(&sanitize_result(result));
+            result.encode(reply);
             return Ok(());
         }
         if started_at.elapsed() >= RETRY_TIMEOUT {
@@ -207,7 +210,7 @@ fn try_run(
     keys: &[Value],
     argv: &[Value],
     mut transaction: ScriptTransaction,
-) -> Result<Option<OpResult>> {
+) -> Result<Option<ScriptReply>> {
     let run = evaluator::run(&script.tree, keys, argv, &mut |args| transaction.execute(args));
     if transaction.is_aborted() {
         return run.result.map(Some);
@@ -226,34 +229,11 @@ fn try_run(
 
     // The script's own error is a result like any other, and promises nothing.
     match run.result {
-        Err(error) if !run.has_hit_limit => Ok(Some(OpResult::Error(error.to_string()))),
+        Err(error) if !run.has_hit_limit => {
+            Ok(Some(ScriptReply::Plain(OpResult::Error(error.to_string()))))
+        }
         result => result.map(Some),
     }
-}
-
-/// Removes line breaks and false promises from the statuses and errors in a script's result.
-///
-/// RESP ends a status or an error at the first line break, so a client would read the remaining
-/// text as the reply to its next request.
-fn sanitize_result(result: OpResult) -> OpResult {
-    match result {
-        OpResult::Status(status) => OpResult::Status(to_single_line(&status)),
-        OpResult::RawError(error) => OpResult::RawError(disown_promise(to_single_line(&error))),
-        OpResult::List(results) => results.into_iter().map(sanitize_result).collect(),
-        other => other,
-    }
-}
-
-/// Keeps a script's error from passing for one of [`add_promise`]. The script may have written.
-fn disown_promise(error: String) -> String {
-    if error.starts_with(Code::ClusterDown.resp_prefix()) && promises_no_change(&error) {
-        return format!("{error}, according to the script");
-    }
-    error
-}
-
-fn to_single_line(text: &str) -> String {
-    text.trim_end().replace(['\r', '\n'], " ")
 }
 
 #[cfg(test)]

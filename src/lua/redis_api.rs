@@ -10,8 +10,12 @@
 //! | status | `{ ok = 'OK' }` |
 //! | error | `{ err = 'ERR …' }` |
 //! | array | table with a sequence |
+//!
+//! A script can also return the types of RESP3: `{ double = 1.5 }`, `{ big_number = '12' }`,
+//! `{ map = … }`, `{ set = … }` and `{ verbatim_string = { format = 'txt', string = … } }`.
 
-use super::evaluator::{Evaluator, STEP_COST};
+use super::evaluator::{ELEMENT_COST, Evaluator, STEP_COST};
+use super::reply::ScriptReply;
 use super::values::{Value, to_integer, total_string_len};
 use crate::base::error::{Error, Result};
 use crate::command::operation::OpResult;
@@ -90,7 +94,7 @@ impl Evaluator<'_> {
             Value::Str(message) => message.to_vec(),
             _ => [b"ERR ", &reason.to_lua_string()[..]].concat(),
         };
-        self.raised_error = Some(OpResult::RawError(String::from_utf8_lossy(&message).into()));
+        self.raised_error = Some(ScriptReply::error(&message));
 
         Error::refused("the script raised an error")
     }
@@ -117,9 +121,9 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Converts a value that the script has returned to a result for the client. `depth` is the
+    /// Converts a value that the script has returned to a reply for the client. `depth` is the
     /// number of tables that enclose the value.
-    pub fn lua_to_result(&mut self, value: &Value, depth: usize) -> Result<OpResult> {
+    pub fn lua_to_reply(&mut self, value: &Value, depth: usize) -> Result<ScriptReply> {
         // The result can be far larger than the script's memory, because it repeats a table or a
         // string for every reference to it.
         self.charge(STEP_COST + value.string_len())?;
@@ -127,32 +131,69 @@ impl Evaluator<'_> {
             return Err(self.limit_error("the script's result is nested too deeply"));
         }
 
-        match value {
-            Value::Boolean(true) => Ok(OpResult::Integer(1)),
-            Value::Number(number) => Ok(OpResult::Integer(to_integer(*number))),
-            Value::Str(string) => Ok(OpResult::Bytes(string.to_vec())),
-            Value::Table(_) => self.table_to_result(value, depth),
-            _ => Ok(OpResult::Null),
-        }
+        let result = match value {
+            Value::Table(_) => return self.table_to_reply(value, depth),
+            Value::Boolean(true) => OpResult::Integer(1),
+            Value::Number(number) => OpResult::Integer(to_integer(*number)),
+            Value::Str(string) => OpResult::Bytes(string.to_vec()),
+            _ => OpResult::Null,
+        };
+        Ok(ScriptReply::Plain(result))
     }
 
-    fn table_to_result(&mut self, table: &Value, depth: usize) -> Result<OpResult> {
-        if let Some(error) = self.copy_string_field(table, "err")? {
-            return Ok(OpResult::RawError(String::from_utf8_lossy(&error).into()));
-        }
-        if let Some(status) = self.copy_string_field(table, "ok")? {
-            return Ok(OpResult::Status(String::from_utf8_lossy(&status).into()));
+    /// A table may have several of the fields that select a type. They are tried in Redis's order.
+    fn table_to_reply(&mut self, table: &Value, depth: usize) -> Result<ScriptReply> {
+        if let Some(reply) = self.table_to_single_value(table)? {
+            return Ok(reply);
         }
 
-        let mut results = Vec::new();
+        let mut elements = Vec::new();
+        if let Some(pairs) = self.copy_table_field(table, "map")? {
+            for (key, value) in pairs {
+                elements.push(self.lua_to_reply(&key, depth + 1)?);
+                elements.push(self.lua_to_reply(&value, depth + 1)?);
+            }
+            return Ok(ScriptReply::Map(elements));
+        }
+        if let Some(pairs) = self.copy_table_field(table, "set")? {
+            for (member, _) in pairs {
+                elements.push(self.lua_to_reply(&member, depth + 1)?);
+            }
+            return Ok(ScriptReply::Set(elements));
+        }
+
         for element in self.unpack(table, &[])? {
             // As in Redis, the array ends at the first hole.
             if element == Value::Nil {
                 break;
             }
-            results.push(self.lua_to_result(&element, depth + 1)?);
+            elements.push(self.lua_to_reply(&element, depth + 1)?);
         }
-        Ok(results.into_iter().collect())
+        Ok(ScriptReply::Array(elements))
+    }
+
+    /// Returns `None` if the table stands for a map, a set or an array.
+    fn table_to_single_value(&mut self, table: &Value) -> Result<Option<ScriptReply>> {
+        if let Some(error) = self.copy_string_field(table, "err")? {
+            return Ok(Some(ScriptReply::error(&error)));
+        }
+        if let Some(status) = self.copy_string_field(table, "ok")? {
+            return Ok(Some(ScriptReply::status(&status)));
+        }
+        if let Value::Number(number) = self.field(table, "double") {
+            return Ok(Some(ScriptReply::Double(number)));
+        }
+        if let Some(digits) = self.copy_string_field(table, "big_number")? {
+            return Ok(Some(ScriptReply::big_number(&digits)));
+        }
+
+        let verbatim = self.field(table, "verbatim_string");
+        if let Value::Str(format) = self.field(&verbatim, "format")
+            && let Some(text) = self.copy_string_field(&verbatim, "string")?
+        {
+            return Ok(Some(ScriptReply::verbatim(&format, text)));
+        }
+        Ok(None)
     }
 
     /// Creates the table `{ [name] = string }`.
@@ -172,6 +213,21 @@ impl Evaluator<'_> {
 
         self.charge(string.len())?;
         Ok(Some(string.to_vec()))
+    }
+
+    /// Returns the keys and elements of `value[name]` if that is a table, and charges for them.
+    fn copy_table_field(
+        &mut self,
+        value: &Value,
+        name: &str,
+    ) -> Result<Option<Vec<(Value, Value)>>> {
+        let Value::Table(index) = self.field(value, name) else {
+            return Ok(None);
+        };
+
+        let pairs = self.tables[index].to_pairs();
+        self.charge(pairs.len() * ELEMENT_COST)?;
+        Ok(Some(pairs))
     }
 
     /// Returns `value[name]`, or `nil` if the value is not a table.

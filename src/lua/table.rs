@@ -40,6 +40,11 @@ impl LuaTable {
         self.elements.get(key).cloned().unwrap_or(Value::Nil)
     }
 
+    /// Returns all keys with their elements, in the order of `pairs`.
+    pub fn to_pairs(&self) -> Vec<(Value, Value)> {
+        self.elements.iter().map(|(key, element)| (key.clone(), element.clone())).collect()
+    }
+
     /// Stores an element, or removes it if `value` is `nil`.
     pub fn set(&mut self, key: Value, value: Value) {
         if value == Value::Nil {

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 
+use super::reply::ScriptReply::{self, Plain};
 use super::values::Value;
 use super::{evaluator, parser};
 use crate::base::error::Result;
@@ -12,7 +13,7 @@ use crate::command::operation::OpResult;
 const STACK_BYTES: usize = 176 * 1024;
 
 /// Runs a script whose commands do nothing but return their concatenated arguments.
-fn run(source: &[u8]) -> Result<OpResult> {
+fn run(source: &[u8]) -> Result<ScriptReply> {
     let script = parser::parse(source)?;
     let values = [Value::from("key"), Value::from("7")];
     evaluator::run(&script, &values, &values, &mut |args| Ok(OpResult::Bytes(args.concat()))).result
@@ -93,10 +94,13 @@ fn recursion_and_long_operator_chains_do_not_use_the_thread_stack() {
     run_on_small_stack(|| {
         let recursion = b"local function f(x) if x == 0 then return 0 end return 1 + f(x - 1) end
             return f(15000)";
-        assert_eq!(run(recursion).expect("within the budget"), OpResult::Integer(15_000));
+        assert_eq!(run(recursion).expect("within the budget"), Plain(OpResult::Integer(15_000)));
 
         let sum = format!("return 0{}", " + 1".repeat(10_000));
-        assert_eq!(run(sum.as_bytes()).expect("within the budget"), OpResult::Integer(10_000));
+        assert_eq!(
+            run(sum.as_bytes()).expect("within the budget"),
+            Plain(OpResult::Integer(10_000))
+        );
     });
 }
 
@@ -105,6 +109,7 @@ fn endless_recursion_and_cyclic_results_fail_without_a_stack_overflow() {
     run_on_small_stack(|| {
         assert!(run(b"local function f(x) return 1 + f(x) end return f()").is_err());
         assert!(run(b"local list = {} list[1] = list return list").is_err());
+        assert!(run(b"local t = {} t.map = t return t").is_err());
     });
 }
 

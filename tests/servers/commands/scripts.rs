@@ -1,6 +1,7 @@
 //! Lua scripts are atomic, are cached by their hash, and return the same results as in a real
 //! Redis. `script_limits.rs` tests the scripts that a node refuses or stops.
 
+use kvstore::client::encode_request;
 use kvstore::random::Random;
 
 use super::random_scripts::generate_script;
@@ -166,6 +167,26 @@ fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
          SELECT 4; MGET key '' -> +OK; ['four', 'empty']
          SELECT 0; DBSIZE      -> +OK; :0",
     );
+}
+
+#[test]
+fn a_typed_table_becomes_its_type_in_resp3_and_a_string_or_an_array_in_resp2() {
+    let (server, mut resp2) = start_and_connect(&[]);
+    let mut resp3 = server.connect();
+    resp3.check("HELLO 3 -> {…}");
+
+    for (table, in_resp2, in_resp3) in [
+        ("{double = 0.1}", "'0.1'", ",0.1\r\n"),
+        ("{double = 0.1 + 0.2}", "'0.30000000000000004'", ",0.30000000000000004\r\n"),
+        (r"{big_number = '1\n2'}", "'1 2'", "(1 2\r\n"),
+        ("{verbatim_string = {format = 'md', string = 'x'}}", "'x'", "=5\r\nmd :x\r\n"),
+        ("{map = {a = {double = 3}}}", "['a', '3']", "%1\r\n$1\r\na\r\n,3\r\n"),
+        ("{set = {a = false}}", "['a']", "~1\r\n$1\r\na\r\n"),
+    ] {
+        let script = format!("return {table}");
+        assert_eq!(eval(&mut resp2, &script, &[]), in_resp2);
+        resp3.assert_reply(encode_request(&[b"EVAL", script.as_bytes(), b"0"]), in_resp3);
+    }
 }
 
 #[test]

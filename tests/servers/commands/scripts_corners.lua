@@ -53,3 +53,7 @@ local t = {} for i = 1, 2 do t[i] = function() i = i + 1 return i end end return
 for i = 1, 2 do local function f() break end end
 return string.sub('abc', -1e300, 1e300) .. ('abc'):sub(-9, 2) .. ('abc'):sub(2, nil)
 return { 3.99, -3.99, 1e300, 'x', nil, 1 }
+return { { double = 1.5 }, { double = 100 }, { double = 1e100 }, { double = -1 / 0 } }
+return { { big_number = '12' }, { verbatim_string = { format = 'txt', string = 'a' } } }
+return { { map = { 5, { set = { a = true } } } }, { map = { a = 1 }, set = { 2 }, 3 } }
+return { { double = '1', 7 }, { big_number = 1, 7 }, { map = 1, 7 }, { double = 1, ok = 'a' } }
