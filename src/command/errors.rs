@@ -5,6 +5,8 @@
 
 use super::{Args, find_command, unknown_command_advice};
 use crate::base::error::Error;
+use crate::base::key_prefix::split_stored_key;
+use crate::config::KEY_BYTES_MAX;
 
 /// The most bytes of an argument that an error quotes. Redis has the same limit.
 const QUOTE_BYTES_MAX: usize = 128;
@@ -73,6 +75,15 @@ pub fn no_such_subcommand(args: Args) -> Error {
 #[cold]
 pub(crate) fn empty_key_error() -> Error {
     Error::refused("key is empty")
+}
+
+/// Returns the error for a key that is too long. The client knows nothing of its database's prefix,
+/// so neither number includes that.
+#[cold]
+pub(super) fn key_too_long_error(stored_key: &[u8]) -> Error {
+    let (_database, key) = split_stored_key(stored_key);
+    let prefix_len = stored_key.len() - key.len();
+    too_long_error("key", key.len(), KEY_BYTES_MAX - prefix_len)
 }
 
 /// Returns the error for a key or value of `len` bytes. `what` says which of the two it is.

@@ -32,6 +32,17 @@ fn keys_have_1_to_65536_bytes() {
 }
 
 #[test]
+fn keys_outside_database_0_have_at_most_65520_bytes() {
+    let (_server, mut connection) = start_and_connect(&[]);
+    let longest = "k".repeat(65_520);
+
+    connection.check(&format!(
+        "SELECT 1; SET {longest} v -> +OK; +OK
+         SET {longest}k v          -> -ERR key too long: 65521 bytes, at most 65520"
+    ));
+}
+
+#[test]
 #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
 fn values_have_at_most_64_mib() {
     let (server, mut connection) = start_and_connect(&[]);
