@@ -15,16 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::dates::time_reply;
-use crate::base::error::{Code, Error, NOT_STORED, Result};
+use crate::base::error::{Code, NOT_STORED, Result};
 use crate::command::operation::atomic::{check_atomic_limits, evaluate_all};
 use crate::command::operation::{Action, CurrentValue, Expiry, Mutation, OpResult, Operation};
 use crate::command::{
     Args, DataCommand, ParsedCommand, ResultCombiner, ServerCommand, find_command,
 };
 use crate::node::databases::prefix_keys;
-use crate::node::transaction::{
-    NO_SUCH_KEY, Watched, is_transaction_needs_raft_error, rename_mutations,
-};
+use crate::node::transaction::{NO_SUCH_KEY, RequestKind, Watched, rename_mutations};
 use crate::node::{ConnectionState, Node, cluster_time_ms};
 
 /// The size of a command's results is divided by this before it counts towards the transaction's
@@ -107,7 +105,7 @@ impl<'n> ScriptTransaction<'n> {
             database: state.database,
             state,
             now_ms: cluster_time_ms(),
-            watched: Watched::default(),
+            watched: Watched::new(RequestKind::Script),
             copies: BTreeMap::new(),
             size_bytes: 0,
             is_aborted: false,
@@ -221,8 +219,8 @@ impl<'n> ScriptTransaction<'n> {
         // would first wait for the successor, and hold up a follower that has relayed this script.
         self.node.stop.check(Code::ClusterDown, NOT_STORED)?;
 
-        let found = self.node.watch_and_get(key, &mut self.watched, self.state);
-        let copy = match found.map_err(reword_watch_error)? {
+        let found = self.node.watch_and_get(key, &mut self.watched, self.state)?;
+        let copy = match found {
             Some((value, expiry_ms)) => {
                 KeyCopy { value: Some(value), expiry_ms, is_modified: false }
             }
@@ -256,20 +254,7 @@ impl<'n> ScriptTransaction<'n> {
             }
         }
 
-        let results = self.node.execute_watched(&self.watched, &mutations, self.state);
-        Ok(results.map_err(reword_watch_error)?.is_some())
+        let results = self.node.execute_watched(&self.watched, &mutations, self.state)?;
+        Ok(results.is_some())
     }
-}
-
-/// Rewords the error with which a node in eventual mode refuses `WATCH` once it has peers. The
-/// client has sent a script, and would be confused by an error about a command that it never sent.
-fn reword_watch_error(error: Error) -> Error {
-    if !is_transaction_needs_raft_error(&error) {
-        return error;
-    }
-
-    Error::refused(
-        "scripts need --raft on a node that has peers, because another node could change the same \
-         keys at the same time. To use them, run all nodes with --raft (nothing was changed)",
-    )
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::connection_state::Freshness;
 use super::mode::WriteRequest;
+use super::transaction::RequestKind;
 use super::{ConnectionState, Node};
 use crate::base::error::{Error, Result};
 use crate::base::glob::Matcher;
@@ -272,6 +273,7 @@ impl Node {
             let request = WriteRequest {
                 mutations: &[Mutation::FlushAll],
                 watched: None,
+                kind: RequestKind::Command,
                 wants_results,
                 spares_other_databases: true,
             };

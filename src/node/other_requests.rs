@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::connection_state::Freshness;
 use super::mode::WriteRequest;
-use super::transaction::OpResults;
+use super::transaction::{OpResults, RequestKind};
 use super::{ConnectionState, MultiReadCallback, Node};
 use crate::base::error::{Error, Result};
 use crate::command::operation::{Action, Mutation, OpResult, ResultKind};
@@ -101,8 +101,13 @@ impl Node {
             return self.execute_reads(mutations, kind, state);
         }
 
-        let request =
-            WriteRequest { mutations, watched: None, wants_results, spares_other_databases: false };
+        let request = WriteRequest {
+            mutations,
+            watched: None,
+            kind: RequestKind::Command,
+            wants_results,
+            spares_other_databases: false,
+        };
         let results = self.submit(&request, state)?;
         Ok(results.unwrap_or_default())
     }
