@@ -27,7 +27,7 @@
 //! An error that a Lua script raises is the script's result, and promises nothing. And every reply
 //! to `EXEC` means that the transaction has ended, even an error.
 
-use crate::base::error::{Code, NOT_STORED, NOTHING_CHANGED, OUTCOME_UNKNOWN, Refusal};
+use crate::base::error::{Code, NOTHING_CHANGED, OUTCOME_UNKNOWN, Refusal, strip_promise};
 
 /// What one request has done to the data so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,10 +131,7 @@ fn outcome_unknown(error: Refusal) -> Refusal {
     }
 
     // The message may end with a promise that holds only for the step that has failed.
-    let mut cause = error.message;
-    for promise in [NOT_STORED, NOTHING_CHANGED] {
-        cause = cause.replace(&format!(" ({promise})"), "");
-    }
+    let cause = strip_promise(&error.message).unwrap_or(&error.message);
 
     let message = format!(
         "{OUTCOME_UNKNOWN}: the request may have taken effect, in whole or in part, so check with \
