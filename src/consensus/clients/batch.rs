@@ -21,9 +21,13 @@
 //! follower first waits for their commit. On the leader, the commit of a write can replace the read
 //! round: see [`PendingReads::term_to_confirm`].
 //!
-//! If the wait fails, the replies that were held back may be wrong, so one error replaces them. The
-//! batch also fails if a *state transfer* overwrites the store with a leader's data between a read
-//! and its reply. To notice that, a read notes the [`TransferEpoch`], which every transfer changes.
+//! If the wait fails, the replies that reveal data or acknowledge a write may be wrong. The
+//! connection replaces each of those with an error that is true of its own request, and keeps the
+//! others: see [`crate::node::effect`].
+//!
+//! The batch also fails if a *state transfer* overwrites the store with a leader's data between a
+//! read and its reply. To notice that, a read notes the [`TransferEpoch`], which every transfer
+//! changes.
 //!
 //! [`crate::node::commit_dependencies`] is the same idea for one node's disk: there a batch's
 //! replies wait for a position in the write-ahead log, and here they wait for a majority.
@@ -320,8 +324,8 @@ impl ClientBatch {
 
 /// The end of a batch.
 impl ClientBatch {
-    /// Ends the batch: waits until its replies may be sent. After an error, none of them may be.
-    /// Either way, the connection's next request begins a new batch.
+    /// Ends the batch: waits until its replies may be sent. After an error, those that depend on
+    /// the data must be replaced. Either way, the next request begins a new batch.
     pub(crate) fn finish(&mut self) -> Result<()> {
         // Take the state first, so that the next batch starts empty even after an error. A write of
         // this batch must not confirm the reads of the next, which arrive after its commit.
@@ -633,9 +637,9 @@ impl ClientBatch {
 }
 
 impl PendingBatch {
-    /// Marks the whole batch as failed, and returns its error. The error replaces the replies that
-    /// are held back, so it has to be true of every write in the batch: it says `not stored` only
-    /// if none of them can have taken effect.
+    /// Marks the whole batch as failed, and returns its error. The error replaces the replies to
+    /// its writes, so it has to be true of each of them: it says `not stored` only if none of them
+    /// can have taken effect.
     fn fail(&mut self, parts: &Parts) -> Error {
         let error = if !self.writes.has_client_write {
             parts.refusals.unavailable_error(RefusedRequest::Read)

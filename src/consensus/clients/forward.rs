@@ -16,14 +16,18 @@
 //!
 //! ```text
 //! client ─► follower: one batch of SET, SET, DEL, GET
-//!             │ PEER FORWARD: one message for all waiting clients
+//!             │ PEER FORWARD: SET, SET, DEL, in one message with other clients' requests
 //!             ▼
-//!           leader: evaluate, append ──► replies at once: entries 7 to 7, DEL found 1 key;
-//!             │                                           read round 12, read index 6
-//!             │ AppendEntries (entry 7) … AppendEntries (7 committed, round 12 confirmed),
+//!           leader: evaluate, append ──► replies at once: entries 7 to 7, DEL found 1 key
+//!             │ AppendEntries (entry 7) … AppendEntries (7 committed),
 //!             ▼ without waiting for the next heartbeat
-//!           follower: 7 is committed ─► OK, OK, 1
-//!                     round 12 is confirmed and 6 is applied ─► the value
+//!           follower: 7 is committed. The GET has waited for that, as it must see those writes.
+//!             │ PEER FORWARD: a request for a read index
+//!             ▼
+//!           leader: start a read round ──► replies at once: read round 12, read index 7
+//!             │ AppendEntries (round 12) … AppendEntries (round 12 confirmed)
+//!             ▼
+//!           follower: round 12 is confirmed and 7 is applied ─► OK, OK, 1, the value
 //! ```
 //!
 //! ## The path of a write
