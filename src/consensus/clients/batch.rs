@@ -205,7 +205,7 @@ impl ClientBatch {
         let proposed = if large_mset::is_large_mset(request) {
             self.propose_large_mset(request, deadline)
         } else {
-            self.propose(request)
+            self.try_add_to_open_entry(request)
         };
         let Some(Proposed { entry, result }) = proposed else {
             return self.handle_declined_write(request, deadline);
@@ -221,14 +221,14 @@ impl ClientBatch {
 
     /// Evaluates a request, and adds its writes to the *open entry*, the next entry of the log.
     /// Returns `None`, and changes nothing, if the replica accepts no proposals at the moment.
-    fn propose(&self, request: &AtomicRequest) -> Option<Proposed> {
+    fn try_add_to_open_entry(&self, request: &AtomicRequest) -> Option<Proposed> {
         let Parts { driver, applier, .. } = &self.parts;
 
         driver.with_store_replica(|store_replica| {
             if !store_replica.can_accept_proposals() {
                 return None;
             }
-            Some(store_replica.propose(request, cluster_time_ms(), applier.store()))
+            Some(store_replica.add_to_open_entry(request, cluster_time_ms(), applier.store()))
         })
     }
 
@@ -571,7 +571,8 @@ impl ClientBatch {
     /// Builds the entry of a [large `MSET`](large_mset) without holding the replica's lock. If that
     /// fails, tries the ordinary way, which also reports an invalid request.
     fn propose_large_mset(&self, request: &AtomicRequest, deadline: Instant) -> Option<Proposed> {
-        large_mset::propose(&self.parts.driver, request, deadline).or_else(|| self.propose(request))
+        large_mset::propose(&self.parts.driver, request, deadline)
+            .or_else(|| self.try_add_to_open_entry(request))
     }
 
     /// Handles a write that the leader could not propose, because it has just stepped down, is

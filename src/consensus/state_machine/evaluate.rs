@@ -68,7 +68,7 @@ impl StoreReplica {
             // So only the last result matters.
             let mut last_result = OpResult::Null;
             for request in &requests {
-                let Proposed { entry, result } = self.propose(request, cluster_ms, store);
+                let Proposed { entry, result } = self.add_to_open_entry(request, cluster_ms, store);
                 let first_index = reply.appended.map_or(entry.index, |range| range.first_index);
                 reply.appended = Some(AppendedRange { first_index, last_index: entry.index });
                 last_result = result;
@@ -132,7 +132,7 @@ impl StoreReplica {
 impl StoreReplica {
     /// Evaluates a request, and adds its writes to the open entry. The caller has checked
     /// [`StoreReplica::can_accept_proposals`].
-    pub(crate) fn propose(
+    pub(crate) fn add_to_open_entry(
         &mut self,
         request: &AtomicRequest,
         cluster_ms: u64,

@@ -67,7 +67,7 @@ impl Leader {
     }
 
     fn propose(&mut self, request: &AtomicRequest) -> Proposed {
-        self.store_replica.propose(request, self.cluster_ms, &self.store)
+        self.store_replica.add_to_open_entry(request, self.cluster_ms, &self.store)
     }
 
     /// Proposes the mutations as one request, and returns their results.
