@@ -33,13 +33,13 @@ pub(super) enum Retention {
 }
 
 struct CachedScript {
-    script: Arc<Script>,
+    script: Arc<ParsedScript>,
     retention: Retention,
     cached_at: Instant,
 }
 
 /// A parsed script, and the hash under which it is cached.
-pub(super) struct Script {
+pub(super) struct ParsedScript {
     pub sha1: Vec<u8>,
     /// A follower relays this instead of the hash, which the leader may not know.
     pub source: Vec<u8>,
@@ -47,14 +47,14 @@ pub(super) struct Script {
 }
 
 /// Looks up a script by its SHA-1, in hexadecimal digits of either case.
-pub(super) fn find(sha1: &[u8]) -> Option<Arc<Script>> {
+pub(super) fn find(sha1: &[u8]) -> Option<Arc<ParsedScript>> {
     let scripts = lock(&SCRIPTS);
     let cached = scripts.get(&sha1.to_ascii_lowercase())?;
     Some(Arc::clone(&cached.script))
 }
 
 /// Returns the script with this source. Parses and caches it unless it is already cached.
-pub(super) fn load(source: &[u8], retention: Retention) -> Result<Arc<Script>> {
+pub(super) fn load(source: &[u8], retention: Retention) -> Result<Arc<ParsedScript>> {
     let sha1 = sha1(source).into_bytes();
     if let Some(cached) = lock(&SCRIPTS).get_mut(&sha1) {
         cached.retention = cached.retention.max(retention);
@@ -66,7 +66,8 @@ pub(super) fn load(source: &[u8], retention: Retention) -> Result<Arc<Script>> {
         let message = format!("the script is longer than the limit of {SCRIPT_BYTES_MAX} bytes");
         return Err(Error::refused(message));
     }
-    let script = Arc::new(Script { sha1, source: source.into(), tree: parser::parse(source)? });
+    let script =
+        Arc::new(ParsedScript { sha1, source: source.into(), tree: parser::parse(source)? });
 
     let mut scripts = lock(&SCRIPTS);
     if scripts.len() >= SCRIPTS_MAX {

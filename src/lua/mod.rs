@@ -82,7 +82,7 @@ use crate::command::{Args, no_such_subcommand, parse_unsigned};
 use crate::consensus::clients::relay::RelayRequest;
 use crate::node::{ConnectionState, Node};
 use crate::protocol::ReplyEncoder;
-use cache::{Retention, Script};
+use cache::{ParsedScript, Retention};
 use reply::ScriptReply;
 use transaction::ScriptTransaction;
 use values::Value;
@@ -160,7 +160,7 @@ pub fn execute_script_subcommand(args: Args) -> Result<OpResult> {
 ///
 /// `args` holds the number of keys, then the keys (`KEYS`), and then the other arguments (`ARGV`).
 fn run_until_committed(
-    script: &Script,
+    script: &ParsedScript,
     args: Args,
     node: &Node,
     state: &mut ConnectionState,
@@ -206,7 +206,7 @@ fn run_until_committed(
 /// Runs a script once. Returns `None`, and changes nothing, if another client has changed a key
 /// that the script has used.
 fn try_run(
-    script: &Script,
+    script: &ParsedScript,
     keys: &[Value],
     argv: &[Value],
     mut transaction: ScriptTransaction,

@@ -22,7 +22,7 @@ use crate::command::{
     Args, DataCommand, ParsedCommand, ResultCombiner, ServerCommand, find_command,
 };
 use crate::node::databases::prefix_keys;
-use crate::node::transaction::{NO_SUCH_KEY, RequestKind, Watched, rename_mutations};
+use crate::node::transaction::{ClientRequest, NO_SUCH_KEY, Watched, rename_mutations};
 use crate::node::{ConnectionState, Node, cluster_time_ms};
 
 /// The size of a command's results is divided by this before it counts towards the transaction's
@@ -105,7 +105,7 @@ impl<'n> ScriptTransaction<'n> {
             database: state.database,
             state,
             now_ms: cluster_time_ms(),
-            watched: Watched::new(RequestKind::Script),
+            watched: Watched::new(ClientRequest::Script),
             copies: BTreeMap::new(),
             size_bytes: 0,
             is_aborted: false,

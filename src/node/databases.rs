@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::connection_state::Freshness;
 use super::mode::WriteRequest;
-use super::transaction::RequestKind;
+use super::transaction::ClientRequest;
 use super::{ConnectionState, Node};
 use crate::base::error::{Error, Result};
 use crate::base::glob::Matcher;
@@ -273,7 +273,7 @@ impl Node {
             let request = WriteRequest {
                 mutations: &[Mutation::FlushAll],
                 watched: None,
-                kind: RequestKind::Command,
+                kind: ClientRequest::Command,
                 wants_results,
                 spares_other_databases: true,
             };

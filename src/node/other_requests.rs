@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::connection_state::Freshness;
 use super::mode::WriteRequest;
-use super::transaction::{OpResults, RequestKind};
+use super::transaction::{ClientRequest, OpResults};
 use super::{ConnectionState, MultiReadCallback, Node};
 use crate::base::error::{Error, Result};
 use crate::command::operation::{Action, Mutation, OpResult, ResultKind};
@@ -104,7 +104,7 @@ impl Node {
         let request = WriteRequest {
             mutations,
             watched: None,
-            kind: RequestKind::Command,
+            kind: ClientRequest::Command,
             wants_results,
             spares_other_databases: false,
         };
