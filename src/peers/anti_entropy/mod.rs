@@ -17,6 +17,8 @@
 //! the stores. An empty shard or bucket has the digest 0. If B's is empty, A sends all of its own
 //! without asking for more detail.
 //!
+//! Many shards or buckets share each of these exchanges. `query_count` decides how many.
+//!
 //! A round only pushes. What A is missing, B sends in a round on its own link.
 //!
 //! A round saves no progress. If the connection breaks, the next round starts from the top, and
@@ -24,20 +26,19 @@
 //!
 //! Nothing here does I/O. The caller sends the requests and passes the replies back.
 
+mod query_count;
 pub mod version_list;
 
 use std::collections::VecDeque;
 
-use self::version_list::{BucketCursor, VersionCache, VersionPage};
+use self::query_count::QuerySizer;
+use self::version_list::{BucketCursor, ENTRY_OVERHEAD_BYTES, VersionCache, VersionPage};
 use super::link::batch_size::BatchLimits;
 use super::messages::requests::{PeerReply, PeerRequest, unexpected_reply_error};
 use crate::base::error::{Error, Result};
 use crate::store::KeyValueStore;
 use crate::store::digest::{BUCKETS, SHARDS, bucket_of, key_hash};
 use crate::store::version::Version;
-
-/// How many DIGESTS or VERSIONS requests share one exchange, to save round trips.
-const QUERIES_PER_EXCHANGE: usize = 64;
 
 /// The digest of a shard or bucket that has no records.
 const EMPTY_DIGEST: u64 = 0;
@@ -53,11 +54,14 @@ pub struct AntiEntropyRound {
     differing_shards: VecDeque<usize>,
     /// Buckets that differ, and whose versions have not all been requested yet.
     differing_buckets: VecDeque<BucketCursor>,
+    /// The pages of the last exchange that have not been compared yet.
+    requested_pages: VecDeque<BucketCursor>,
     /// Buckets that are empty on the peer, and whose keys have not been queued yet.
     missing_buckets: VecDeque<BucketSet>,
     keys_to_send: VecDeque<Box<[u8]>>,
     /// This node's versions in the shard that is being compared.
     local_versions: VersionCache,
+    query_sizer: QuerySizer,
     /// Keys that the caller must delete on the peer before it calls [`Self::next`] again.
     ///
     /// A Raft leader sets this to `Some`, because its follower must end up with an exact copy of
@@ -81,6 +85,9 @@ struct BucketSet {
 impl AntiEntropyRound {
     /// Returns the requests of the next exchange, or none if the round is complete. The caller
     /// passes each reply to [`Self::handle_reply`], in order. A MERGE is always sent alone.
+    ///
+    /// The caller may drop the last replies to an exchange of VERSIONS, to save memory. The round
+    /// then asks for those pages again.
     pub fn next(&mut self, store: &KeyValueStore, limits: &BatchLimits) -> Vec<PeerRequest> {
         if !self.digests_requested {
             self.digests_requested = true;
@@ -92,7 +99,7 @@ impl AntiEntropyRound {
             return vec![PeerRequest::Merge(batch)];
         }
 
-        self.next_queries()
+        self.next_queries(limits)
     }
 
     /// Processes the reply to one request. Fails if the reply is malformed.
@@ -163,6 +170,7 @@ impl AntiEntropyRound {
         if !missing.is_empty() {
             self.missing_buckets.push_back(missing);
         }
+        self.query_sizer.record_digests();
         Ok(())
     }
 
@@ -176,6 +184,7 @@ impl AntiEntropyRound {
     ) -> Result<()> {
         let mut peer_versions = version_list::parse(&page.bytes)?;
         let last_key = page.last.as_deref();
+        self.requested_pages.pop_front();
 
         // If the bucket has another page, ask for it next. A peer that does not advance the cursor
         // would keep this round going forever.
@@ -190,7 +199,10 @@ impl AntiEntropyRound {
         }
 
         let mut needed_keys = Vec::new();
+        let mut local_bytes = 0;
         self.local_versions.for_each(store, cursor, |key, local_version| {
+            local_bytes += key.len() + ENTRY_OVERHEAD_BYTES;
+
             let peer_version = peer_versions.remove(key);
             if !cursor.covers(key, last_key) || peer_version == Some(local_version) {
                 return;
@@ -211,6 +223,9 @@ impl AntiEntropyRound {
             needed_keys.push(key.into());
         });
         self.queue_keys(needed_keys);
+
+        // Even if the peer's list is short, this node's takes time to read and memory to queue.
+        self.query_sizer.record_page(page.bytes.len().max(local_bytes));
 
         // The keys that are left exist only on the peer.
         if let Some(keys) = &mut self.keys_to_delete {
@@ -255,18 +270,22 @@ impl AntiEntropyRound {
     }
 
     /// Returns the next VERSIONS requests, or if there are none, the next DIGESTS requests.
-    fn next_queries(&mut self) -> Vec<PeerRequest> {
+    fn next_queries(&mut self, limits: &BatchLimits) -> Vec<PeerRequest> {
+        // Ask again for the pages that the caller has dropped.
+        self.differing_buckets.append(&mut self.requested_pages);
+
         if self.differing_buckets.is_empty() {
-            let count = self.differing_shards.len().min(QUERIES_PER_EXCHANGE);
+            let count = self.differing_shards.len().min(self.query_sizer.shards_max(limits));
             return self.differing_shards.drain(..count).map(PeerRequest::BucketDigests).collect();
         }
 
         // First pages are short, and are requested together. A later page may be much longer, so if
         // one is at the front of the queue, it is requested alone.
-        let candidates = self.differing_buckets.iter().take(QUERIES_PER_EXCHANGE);
+        let candidates = self.differing_buckets.iter().take(self.query_sizer.pages_max(limits));
         let first_pages = candidates.take_while(|cursor| cursor.is_first_page()).count();
         let count = first_pages.max(1);
-        self.differing_buckets.drain(..count).map(PeerRequest::Versions).collect()
+        self.requested_pages.extend(self.differing_buckets.drain(..count));
+        self.requested_pages.iter().cloned().map(PeerRequest::Versions).collect()
     }
 }
 
@@ -317,3 +336,6 @@ fn decode_digests(bytes: &[u8], count: usize) -> Result<impl Iterator<Item = u64
     let (digests, _) = bytes.as_chunks();
     Ok(digests.iter().copied().map(u64::from_le_bytes))
 }
+
+#[cfg(test)]
+mod tests;

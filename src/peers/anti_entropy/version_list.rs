@@ -17,14 +17,14 @@ use crate::store::KeyValueStore;
 use crate::store::digest::{BUCKETS, bucket_of, key_hash};
 use crate::store::version::Version;
 
-/// The size limit for a bucket's first page. Up to 64 first pages are requested together.
+/// The size limit for a bucket's first page. Many first pages are requested together.
 const FIRST_PAGE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The size limit for a later page, which is requested alone.
 const LATER_PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The size of an encoded entry without its key: the key's length, and the version.
-const ENTRY_OVERHEAD_BYTES: usize = 4 + 8 + 8;
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 4 + 8 + 8;
 
 /// A position in the list of one bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -30,7 +30,8 @@ pub trait LinkProtocol {
     /// Returns a [`Step::Send`] or a [`Step::Wait`], or `None` to have the handshake repeated.
     fn next(&mut self, now_ms: u64) -> Result<Option<Step>>;
 
-    /// Processes the replies to the requests of the last step, which are in the same order.
+    /// Processes the replies to the requests of the last step, which are in the same order. The
+    /// last ones are missing if pages of versions have exceeded the limit in [`super::wire`].
     fn handle_replies(
         &mut self,
         now_ms: u64,

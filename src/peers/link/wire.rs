@@ -11,8 +11,14 @@
 //!
 //! A successful `write` does not count. It only means that the local kernel has buffered the bytes,
 //! and it buffers megabytes even for a machine that is dead.
+//!
+//! # Memory
+//!
+//! Each reply has a size limit, but anti-entropy requests up to two thousand pages of versions at
+//! once. It expects them to be short, and yet each may have a megabyte. So once an exchange holds
+//! [`PAGE_BYTES_MAX`] of pages, it drops its further replies, and anti-entropy asks for them again.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufReader, ErrorKind, Read};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,6 +47,10 @@ const PROGRESS_BYTES: usize = 1024;
 
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
+
+/// How many bytes of pages one exchange keeps. Its last page may take it beyond this. The smallest
+/// exchange of anti-entropy, with 64 pages of 1 MiB, just fits.
+const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An outbound connection to a peer. Dropping it closes the socket.
 pub(in crate::peers) struct PeerConnection {
@@ -78,7 +88,7 @@ impl PeerConnection {
         Ok(connection)
     }
 
-    /// Sends the requests together, and then reads all their replies.
+    /// Sends the requests together, and returns their replies, up to [`PAGE_BYTES_MAX`].
     pub(in crate::peers) fn exchange(
         &mut self,
         requests: &[PeerRequest],
@@ -93,14 +103,22 @@ impl PeerConnection {
         for request in encoded {
             bytes.extend(request);
         }
-        self.write_all(&bytes)?;
 
-        let mut replies = Vec::with_capacity(requests.len());
-        for request in requests {
-            let response = self.read_response(request.reply_bytes_max())?;
-            replies.push(request.decode_reply(response)?);
+        let mut replies = Replies::new(requests);
+        let mut unsent = self.write_some(&bytes)?;
+        while !unsent.is_empty() {
+            // The send buffer is full. Find out whether the peer is slow or dead.
+            while !replies.is_complete() && self.is_readable() {
+                self.reader.get_ref().stream.set_nonblocking(false)?;
+                self.read_reply_or_progress(&mut replies)?;
+            }
+            unsent = self.write_some(unsent)?;
         }
-        Ok(replies)
+
+        while !replies.is_complete() {
+            self.read_reply_or_progress(&mut replies)?;
+        }
+        Ok(replies.kept)
     }
 
     /// Returns whether a read would return at once, with either bytes or the end of the stream.
@@ -112,7 +130,12 @@ impl PeerConnection {
     }
 
     fn authenticate(&mut self, password: &[u8]) -> Result<()> {
-        self.write_all(&encode_request(&[b"AUTH", password]))?;
+        let request = encode_request(&[b"AUTH", password]);
+        let mut unsent = request.as_slice();
+        while !unsent.is_empty() {
+            unsent = self.write_some(unsent)?;
+        }
+
         let response = Response::read_limited(&mut self.reader, AUTH_REPLY_BYTES_MAX)?;
         let Response::Error(_, message) = response else { return Ok(()) };
 
@@ -124,58 +147,66 @@ impl PeerConnection {
         )))
     }
 
-    fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let socket = self.reader.get_ref();
-            socket.check_timeout()?;
+    /// Writes as much as the socket takes within [`IO_TIMEOUT`], and returns the rest.
+    fn write_some<'b>(&self, bytes: &'b [u8]) -> io::Result<&'b [u8]> {
+        let socket = self.reader.get_ref();
+        socket.check_timeout()?;
 
-            match write_socket(&socket.stream, bytes) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    bytes = &bytes[written..];
-                    metrics::add(&socket.peer.sent_bytes, written as u64);
-                }
-                // The send buffer is full. Find out whether the peer is slow or dead.
-                Err(error) if is_transient(&error) => self.read_progress_lines()?,
-                Err(error) => return Err(error),
+        match write_socket(&socket.stream, bytes) {
+            Ok(0) => Err(ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                metrics::add(&socket.peer.sent_bytes, written as u64);
+                Ok(&bytes[written..])
             }
+            Err(error) if is_transient(&error) => Ok(bytes),
+            Err(error) => Err(error),
         }
-
-        Ok(())
     }
 
-    /// Consumes the progress lines that have arrived while a request is still being written.
-    fn read_progress_lines(&mut self) -> io::Result<()> {
-        while self.is_readable() {
-            self.reader.get_ref().stream.set_nonblocking(false)?;
+    /// Reads one progress line, or the next reply. `replies` must not be complete.
+    fn read_reply_or_progress(&mut self, replies: &mut Replies) -> Result<()> {
+        let request = &replies.unanswered[0];
+        let response = Response::read_limited(&mut self.reader, request.reply_bytes_max())?;
 
-            match self.reader.fill_buf()?.first() {
-                Some(b'+') => {
-                    Response::read(&mut self.reader)?;
-                    self.reader.get_mut().record_progress();
-                }
-                // A real reply, such as an early refusal. It stays in the buffer until all requests
-                // have been written.
-                Some(_) => break,
-                None => return Err(ErrorKind::UnexpectedEof.into()),
-            }
-        }
-
-        Ok(())
-    }
-
-    /// Reads the next reply, and skips any progress lines before it.
-    fn read_response(&mut self, bytes_max: u64) -> io::Result<Response> {
-        loop {
-            let response = Response::read_limited(&mut self.reader, bytes_max)?;
-            let is_progress_line =
-                matches!(&response, Response::Simple(text) if text.parse::<u64>().is_ok());
-            if !is_progress_line {
-                return Ok(response);
-            }
-
+        let is_progress_line =
+            matches!(&response, Response::Simple(text) if text.parse::<u64>().is_ok());
+        if is_progress_line {
             self.reader.get_mut().record_progress();
+        } else {
+            replies.add(request.decode_reply(response)?);
         }
+        Ok(())
+    }
+}
+
+/// The replies of one exchange, as far as they have arrived.
+struct Replies<'r> {
+    unanswered: &'r [PeerRequest],
+    kept: Vec<PeerReply>,
+    /// The size of the pages of versions in `kept`.
+    page_bytes: usize,
+}
+
+impl<'r> Replies<'r> {
+    fn new(requests: &'r [PeerRequest]) -> Self {
+        Replies { unanswered: requests, kept: Vec::with_capacity(requests.len()), page_bytes: 0 }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+
+    /// Counts the next request as answered, and keeps its reply if there is room.
+    fn add(&mut self, reply: PeerReply) {
+        self.unanswered = &self.unanswered[1..];
+        if self.page_bytes >= PAGE_BYTES_MAX {
+            return;
+        }
+
+        if let PeerReply::Versions(page) = &reply {
+            self.page_bytes += page.bytes.len() + page.last.as_deref().map_or(0, <[u8]>::len);
+        }
+        self.kept.push(reply);
     }
 }
 
@@ -249,3 +280,6 @@ impl Drop for TimeoutSocket {
 fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
+
+#[cfg(test)]
+mod tests;

@@ -203,7 +203,7 @@ fn only_peers_get_progress_reports_during_a_large_request() {
 /// would make anti-entropy very slow on a busy node.
 #[test]
 fn all_digest_requests_of_an_exchange_share_one_fsync() {
-    // As many shards as a link asks about in one exchange.
+    // As many shards as a link asks about in its first exchange.
     const SHARDS_PER_EXCHANGE: usize = 64;
     // One would be enough, but the requests may arrive in several pieces.
     const FSYNCS_MAX: u64 = 3;
