@@ -1,0 +1,118 @@
+//! Active expiry: which keys a leader deletes, and how many of them share a commit.
+
+use std::ops::Range;
+
+use super::clients::{TestClient, serve_clients};
+use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
+use super::*;
+use crate::consensus::expiry::{COMMIT_BYTES_TARGET, COMMIT_KEYS_TARGET};
+use crate::consensus::replicator::RaftReplicator;
+use crate::node::mode::Replicator;
+use crate::store::digest::{key_hash, shard_of};
+
+const LONG_AGO_MS: u64 = 1;
+const FAR_FUTURE_MS: u64 = 1 << 46;
+
+/// Stores a value as if the first entry of the log had written it.
+fn put(member: &TestNode, key: &[u8], expiry_ms: u64) {
+    let version = Version::from_raft(1, 0, 1);
+    let record = Record { version, key, value: Some(b"v"), expiry_ms: Some(expiry_ms) };
+    member.consensus.applier.store().apply_record(&record);
+}
+
+fn random_key(bytes: usize, random: &mut Random) -> Vec<u8> {
+    let mut key = format!("{:016x}", random.next_u64()).into_bytes();
+    key.resize(bytes, b'k');
+    key
+}
+
+/// Starts a step of the thread `expiry`. Its result is the shards that it has left for later.
+fn start_step(member: &TestNode, mut shards: Range<usize>) -> TestClient<Range<usize>> {
+    let node = serve_clients(member);
+    let replicator = RaftReplicator { consensus: Arc::clone(&member.consensus) };
+
+    TestClient::spawn(member, move |_| {
+        replicator.expire(&node, &mut shards);
+        Ok(shards)
+    })
+}
+
+/// Runs one pass over the shards, and returns how many keys each of its commits has deleted.
+fn run_pass(leader: &TestNode, link: &mut TestLink) -> Vec<usize> {
+    let applier = &leader.consensus.applier;
+    let mut counts = Vec::new();
+
+    let mut shards = 0..SHARDS;
+    while !shards.is_empty() {
+        let step = start_step(leader, shards);
+        if step.is_held_back() {
+            let keys_before = applier.store().size().keys;
+            commit_all(leader, link);
+            applier.apply_entries();
+            counts.push(keys_before - applier.store().size().keys);
+        }
+        shards = step.result().expect("a step does not fail");
+    }
+    counts
+}
+
+#[test]
+fn one_pass_deletes_exactly_the_expired_keys_in_commits_near_the_target_size() {
+    const LIVE_KEYS: usize = 100;
+
+    // Short keys reach the target for their number first, and long keys that for their bytes.
+    for (seed, key_bytes) in [(0, 16), (1, 100), (2, 2_000)] {
+        let mut random = Random(seed);
+        let keys_per_commit = COMMIT_KEYS_TARGET.min(COMMIT_BYTES_TARGET / key_bytes);
+        let (leader, mut link) = elected_leader(&ModelDisk::default());
+
+        for _ in 0..LIVE_KEYS {
+            put(&leader, &random_key(key_bytes, &mut random), FAR_FUTURE_MS);
+        }
+        let live_contents = contents_of(leader.consensus.applier.store());
+        for _ in 0..keys_per_commit * 5 / 2 {
+            put(&leader, &random_key(key_bytes, &mut random), LONG_AGO_MS);
+        }
+
+        let counts = run_pass(&leader, &mut link);
+
+        assert!(contents_of(leader.consensus.applier.store()) == live_contents, "seed {seed}");
+        assert_eq!(counts.len(), 3, "seed {seed}");
+        for count in &counts[..2] {
+            assert!(count.abs_diff(keys_per_commit) < keys_per_commit / 10, "{counts:?}");
+        }
+    }
+}
+
+/// The first two shards are as full as when a million keys expire at once. The third needs more
+/// than one request.
+#[test]
+fn a_shard_that_nearly_fills_a_commit_does_not_share_it() {
+    let counts = [COMMIT_KEYS_TARGET - 30, COMMIT_KEYS_TARGET - 20, COMMIT_KEYS_TARGET + 10];
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+
+    let mut missing = counts;
+    let mut number: u32 = 0;
+    while missing != [0; 3] {
+        number += 1;
+        let key = number.to_le_bytes();
+        if let Some(count @ 1..) = missing.get_mut(shard_of(key_hash(&key))) {
+            put(&leader, &key, LONG_AGO_MS);
+            *count -= 1;
+        }
+    }
+
+    assert_eq!(run_pass(&leader, &mut link), counts);
+}
+
+/// If the step took no shard, the thread `expiry` would repeat it without a pause.
+#[test]
+fn a_follower_ends_the_pass_without_asking_the_leader() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    put(&follower, b"session", LONG_AGO_MS);
+
+    let shards = start_step(&follower, 0..SHARDS).result().expect("a step does not fail");
+
+    assert!(shards.is_empty());
+    assert_eq!(link.try_receive(), None);
+}
