@@ -20,6 +20,7 @@
 use std::fmt::Display;
 
 use super::memory_limit::MemoryLimit;
+use super::mode::DataSession;
 use super::shutdown::GracefulStop;
 use crate::base::error::{Code, Error, NOT_STORED, Result};
 use crate::command::empty_key_error;
@@ -47,11 +48,15 @@ impl<'a> Admission<'a> {
     }
 
     /// Decides whether the node accepts a request with these mutations.
-    pub(super) fn admit_mutations(self, mutations: &[Mutation]) -> Result<()> {
+    pub(super) fn admit_mutations(
+        self,
+        mutations: &[Mutation],
+        session: &mut dyn DataSession,
+    ) -> Result<()> {
         self.admit_even_if_memory_is_full(mutations)?;
 
         match self.memory_limit {
-            Some(limit) => limit.reserve_for_mutations(mutations),
+            Some(limit) => reserve_memory(session, || limit.reserve_for_mutations(mutations)),
             None => Ok(()),
         }
     }
@@ -59,7 +64,11 @@ impl<'a> Admission<'a> {
     /// Does the same as [`Self::admit_mutations`] for a single operation. It exists so that a `SET`
     /// does not have to copy its operation into a [`Mutation`].
     #[inline]
-    pub(super) fn admit_operation(self, operation: &Operation) -> Result<()> {
+    pub(super) fn admit_operation(
+        self,
+        operation: &Operation,
+        session: &mut dyn DataSession,
+    ) -> Result<()> {
         check_key_not_empty(operation.key)?;
         self.check_not_stopping()?;
 
@@ -70,18 +79,27 @@ impl<'a> Admission<'a> {
         }
 
         match self.memory_limit {
-            Some(limit) => limit.reserve_for_mutations(&[Mutation::Key(*operation)]),
+            Some(limit) => reserve_memory(session, || {
+                limit.reserve_for_mutations(&[Mutation::Key(*operation)])
+            }),
             None => Ok(()),
         }
     }
 
     /// Decides whether the node accepts the `mutations` of a `RENAME`, whose new name is longer
     /// than the old one by `growth_bytes`. The value only moves, so it does not count as new data.
-    pub(super) fn admit_rename(self, mutations: &[Mutation], growth_bytes: usize) -> Result<()> {
+    pub(super) fn admit_rename(
+        self,
+        mutations: &[Mutation],
+        growth_bytes: usize,
+        session: &mut dyn DataSession,
+    ) -> Result<()> {
         self.admit_even_if_memory_is_full(mutations)?;
 
         match self.memory_limit {
-            Some(limit) => limit.reserve_for_rename(growth_bytes as u64),
+            Some(limit) => {
+                reserve_memory(session, || limit.reserve_for_rename(growth_bytes as u64))
+            }
             None => Ok(()),
         }
     }
@@ -134,6 +152,21 @@ impl<'a> Admission<'a> {
     fn check_not_stopping(self) -> Result<()> {
         self.stop.check(Code::ClusterDown, NOT_STORED)
     }
+}
+
+/// Calls `reserve`, and if the memory is full, calls it again once the store has the session's
+/// writes.
+///
+/// A client deletes a large value to make room, and then writes another. The limit counts the
+/// store, which in Raft mode has the old value until the delete is committed and applied. Waiting
+/// for that before every write would cost a pipeline one commit for each of its writes.
+fn reserve_memory(session: &mut dyn DataSession, reserve: impl Fn() -> Result<()>) -> Result<()> {
+    if reserve().is_ok() {
+        return Ok(());
+    }
+
+    session.apply_own_writes()?;
+    reserve()
 }
 
 /// Refuses the empty key, which only a program that embeds the node can pass. Raft's log would

@@ -146,7 +146,7 @@ impl Node {
         state: &mut ConnectionState,
     ) -> Result<OpResults> {
         let (session, mut context) = self.session(state);
-        self.admission().admit_mutations(request.mutations)?;
+        self.admission().admit_mutations(request.mutations, session)?;
         context.dependencies.rely_on_listings();
         session.write_many(&mut context, request)
     }

@@ -53,8 +53,12 @@ impl<T: Send + 'static> TestClient<T> {
 
 /// Returns a [`Node`] that serves clients with the replica and the store of `member`.
 pub(super) fn serve_clients(member: &TestNode) -> Node {
+    serve_clients_with(member, member.consensus.configuration.clone())
+}
+
+/// Like [`serve_clients`], for a node with a configuration of its own.
+pub(super) fn serve_clients_with(member: &TestNode, configuration: Configuration) -> Node {
     let consensus = Arc::clone(&member.consensus);
-    let configuration = consensus.configuration.clone();
     let store = Arc::clone(consensus.applier.store());
     let replicator = Arc::new(RaftReplicator { consensus });
 
