@@ -32,19 +32,21 @@ pub(super) fn track_prefix_use(stored: &[u8]) {
 /// A number of keys for each database, by the database's number.
 pub(crate) type KeyCounts = [usize; NAMES.len()];
 
-/// How many values of one shard belong to each database other than 0.
+/// The size of one shard's values in each database other than 0.
 ///
-/// `DBSIZE` locks all shards at once, so it has no time to visit their entries. Database 0 has the
-/// remainder of the shard's keys, so a store that uses no other database does no counting here.
+/// `DBSIZE` locks all shards at once, and monitoring sends `INFO` every few seconds, so neither has
+/// time to visit the entries. Database 0 has the remainder of the shard's values, so its writes do
+/// no counting here.
 #[derive(Default)]
 pub(super) struct OtherDatabases {
-    counts: KeyCounts,
+    /// The sizes by database number, up to the highest number that the shard has seen.
+    sizes: Vec<Size>,
 }
 
 impl OtherDatabases {
     /// Returns whether the shard has only keys of database 0.
     pub(super) fn is_empty(&self) -> bool {
-        self.counts.iter().all(|&count| count == 0)
+        self.sizes.iter().all(|size| size.keys == 0)
     }
 
     /// Counts an entry that is inserted (`delta` is 1) or removed (`delta` is -1).
@@ -58,10 +60,15 @@ impl OtherDatabases {
     #[cold]
     fn adjust_by_prefix(&mut self, entry: &Entry, delta: isize) {
         let (database, _key) = split_stored_key(entry.key());
-        if database != 0 && !entry.is_tombstone() {
-            let count = &mut self.counts[usize::from(database)];
-            *count = count.wrapping_add_signed(delta);
+        if database == 0 || entry.is_tombstone() {
+            return;
         }
+
+        let index = usize::from(database);
+        if self.sizes.len() <= index {
+            self.sizes.resize(index + 1, Size::default());
+        }
+        self.sizes[index].adjust(entry, delta);
     }
 }
 
@@ -76,8 +83,8 @@ impl KeyValueStore {
         let mut counts = KeyCounts::default();
         if HAS_PREFIXED_KEYS.load(Ordering::Relaxed) {
             for shard in &shards {
-                for (count, in_shard) in counts.iter_mut().zip(shard.other_databases.counts) {
-                    *count += in_shard;
+                for (count, in_shard) in counts.iter_mut().zip(&shard.other_databases.sizes) {
+                    *count += in_shard.keys;
                 }
             }
         }
@@ -89,7 +96,7 @@ impl KeyValueStore {
 
     /// Returns the size of each database that has keys, given the `total` size of the store.
     ///
-    /// Once a prefixed key has been stored, this visits every entry.
+    /// Once a prefixed key has been stored, this visits every shard, but no entry.
     pub fn databases(&self, total: &Size) -> BTreeMap<u8, Size> {
         let mut sizes: BTreeMap<u8, Size> = BTreeMap::new();
 
@@ -100,13 +107,22 @@ impl KeyValueStore {
             return sizes;
         }
 
+        // Clients may have written since `total` was counted, so it cannot give the remainder.
+        let mut by_number = [Size::default(); NAMES.len()];
         for index in 0..SHARDS {
-            self.for_each_in_shard(index, |entry| {
-                if !entry.is_tombstone() {
-                    let (database, _key) = split_stored_key(entry.key());
-                    sizes.entry(database).or_default().adjust(entry, 1);
-                }
-            });
+            let shard = self.lock(index);
+            let mut remainder = shard.size.without_tombstones();
+            for (size, &in_shard) in by_number.iter_mut().zip(&shard.other_databases.sizes) {
+                size.accumulate(in_shard);
+                remainder.subtract(in_shard);
+            }
+            by_number[0].accumulate(remainder);
+        }
+
+        for (database, size) in (0..).zip(by_number) {
+            if size.keys > 0 {
+                sizes.insert(database, size);
+            }
         }
         sizes
     }
@@ -117,29 +133,64 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::base::random::Random;
     use crate::store::record::Record;
     use crate::store::version::Version;
 
-    proptest! {
-        #[test]
-        fn the_counts_of_keys_match_the_entries(
-            writes in prop::collection::vec((0..3_u8, "[ab]?", any::<bool>()), 0..20),
-        ) {
-            let store = KeyValueStore::new();
-            for (time, (database, key, is_delete)) in (1..).zip(writes) {
-                let key = stored_key(database, key.as_bytes());
-                let value = if is_delete { None } else { Some(&b"v"[..]) };
-                let version = Version { time, origin: 1 };
-                store.merge(&Record { version, key: &key, value, expiry_ms: None }, |_| 0);
+    /// Returns the size of each database's values, by visiting every entry. Then removes the
+    /// entries from the shards' maps, but not from their counts.
+    fn measure_and_hide_entries(store: &KeyValueStore) -> BTreeMap<u8, Size> {
+        let mut sizes: BTreeMap<u8, Size> = BTreeMap::new();
+        for index in 0..SHARDS {
+            for (entry, ()) in store.lock(index).map.drain() {
+                if !entry.is_tombstone() {
+                    let (database, _key) = split_stored_key(entry.key());
+                    sizes.entry(database).or_default().adjust(&entry, 1);
+                }
             }
-
-            let mut expected = KeyCounts::default();
-            for (database, size) in store.databases(&store.size()) {
-                expected[usize::from(database)] = size.keys;
-            }
-            prop_assert_eq!(store.count_keys(), expected);
         }
+        sizes
+    }
 
+    /// `INFO`, `/metrics` and `DBSIZE` must not slow down as the store grows. If they relied on
+    /// visiting the entries, they would find none here.
+    #[test]
+    fn the_sizes_of_the_databases_are_exact_without_a_visit_to_any_entry() {
+        const STEPS: u64 = 5_000;
+        const KEYS_PER_DATABASE: u64 = 100;
+
+        for seed in 0..5 {
+            let mut random = Random(seed);
+            let store = KeyValueStore::new();
+            for time in 1..STEPS {
+                let database = random.below(NAMES.len() as u64) as u8;
+                let key =
+                    stored_key(database, &vec![b'k'; random.below(KEYS_PER_DATABASE) as usize]);
+                change_randomly(&store, &key, Version { time, origin: 1 }, &mut random);
+            }
+
+            let expected = measure_and_hide_entries(&store);
+
+            assert_eq!(store.databases(&store.size()), expected, "seed {seed}");
+            let expected_counts: Vec<usize> = expected.values().map(|size| size.keys).collect();
+            assert_eq!(store.count_keys()[..], expected_counts, "seed {seed}");
+        }
+    }
+
+    fn change_randomly(store: &KeyValueStore, key: &[u8], version: Version, random: &mut Random) {
+        let delete = Record { version, key, value: None, expiry_ms: None };
+        let put = Record { value: Some(b"v"), ..delete };
+
+        match random.below(5) {
+            0 => _ = store.merge(&put, |_| 0),
+            1 => _ = store.merge(&Record { expiry_ms: Some(version.time), ..put }, |_| 0),
+            2 => _ = store.merge(&delete, |_| 0),
+            3 => _ = store.expire(key, version.time, || random.one_in(2)),
+            _ => store.apply_record(&delete),
+        }
+    }
+
+    proptest! {
         #[test]
         fn a_stored_key_is_never_empty_and_splits_into_its_database_and_key(
             database in 0..16_u8,

@@ -52,6 +52,21 @@ impl Size {
         self.tombstone_bytes += other.tombstone_bytes;
     }
 
+    /// Removes the counts of `part`, which must be included in these.
+    pub(super) fn subtract(&mut self, part: Size) {
+        self.keys -= part.keys;
+        self.expiring -= part.expiring;
+        self.expiry_sum_ms -= part.expiry_sum_ms;
+        self.tombstones -= part.tombstones;
+        self.bytes -= part.bytes;
+        self.tombstone_bytes -= part.tombstone_bytes;
+    }
+
+    /// Returns the counts of the values alone.
+    pub(super) fn without_tombstones(self) -> Size {
+        Size { tombstones: 0, bytes: self.bytes - self.tombstone_bytes, tombstone_bytes: 0, ..self }
+    }
+
     /// Returns the mean time to live of the values that have an expiry, or 0 if there are none.
     pub fn average_ttl_ms(&self, now_ms: u64) -> u64 {
         if self.expiring == 0 {
