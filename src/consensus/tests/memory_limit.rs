@@ -3,7 +3,7 @@
 use super::clients::{TestClient, assert_fails_with, serve_clients_with};
 use super::links::{commit_all, depose, elected_leader};
 use super::*;
-use crate::base::error::NOTHING_CHANGED;
+use crate::base::error::NOT_STORED;
 use crate::command::operation::{Mutation, Operation};
 use crate::node::{ConnectionState, Node};
 
@@ -74,5 +74,5 @@ fn a_write_fails_without_effect_if_the_delete_before_it_is_lost() {
 
     depose(&leader);
 
-    assert_fails_with(client.result(), NOTHING_CHANGED);
+    assert_fails_with(client.result(), NOT_STORED);
 }
