@@ -8,6 +8,12 @@ use std::time::Instant;
 use crate::base::locks::lock;
 use crate::command::operation::OpResult;
 
+/// Fields of `CLIENT INFO` without which valkey-py and older redis-py raise an error. The
+/// connection that asks is not idle, has no subscription, and is not queuing a transaction. The
+/// other fields measure buffers of Redis, which this server does not have in that form.
+const OWN_CONNECTION_FIELDS: &str =
+    " idle=0 sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0";
+
 /// The open connections of a node. A connection's id is the `N` in its thread's name, `client-N`.
 #[derive(Default)]
 pub struct Clients {
@@ -57,8 +63,8 @@ impl Clients {
         }
     }
 
-    /// Returns one line for each connection, or just the line of `only_id`. The fields are a subset
-    /// of those in Redis's `CLIENT LIST`.
+    /// Returns one line for each connection, or just the line of `only_id`, which is the one that
+    /// asks. The fields are a subset of those in Redis's `CLIENT LIST`.
     pub fn list(&self, only_id: Option<u64>) -> String {
         let mut lines = String::new();
         for (&id, client) in lock(&self.by_id).iter() {
@@ -68,7 +74,11 @@ impl Clients {
 
             let OpenClient { address, connected_at, name, database } = client;
             let age = connected_at.elapsed().as_secs();
-            lines += &format!("id={id} addr={address} name={name} age={age} db={database}\n");
+            lines += &format!("id={id} addr={address} name={name} age={age} db={database}");
+            if only_id.is_some() {
+                lines += OWN_CONNECTION_FIELDS;
+            }
+            lines.push('\n');
         }
         lines
     }

@@ -2,7 +2,9 @@
 //! Redis. Client libraries send them unasked, and depend on the exact replies.
 
 use super::authentication::{NOAUTH, WRONGPASS};
-use crate::common::{MIB, Server, assert_like, encode_pipeline, resident_bytes, start_and_connect};
+use crate::common::{
+    MIB, Server, assert_like, encode_pipeline, query, resident_bytes, start_and_connect,
+};
 
 /// The reply to `HELLO 3`: a map of four strings, two numbers and an empty list.
 const HELLO: &str = "{'server', '…', 'version', '…', 'proto', :3, 'id', :…, 'mode', '…', 'role', \
@@ -35,6 +37,22 @@ fn each_connection_has_its_own_id_and_keeps_it() {
 
     assert_ne!(server.connect().query("CLIENT ID"), id);
     assert_eq!(connection.query("CLIENT ID"), id);
+}
+
+/// valkey-py and older redis-py convert these fields to numbers without checking that they exist.
+#[test]
+fn client_info_has_the_numbers_that_libraries_require() {
+    const REQUIRED_FIELDS: &str =
+        "id age idle db sub psub multi qbuf qbuf-free argv-mem obl oll omem tot-mem";
+    let (server, _connection) = start_and_connect(&[]);
+
+    let line = query(&server, "CLIENT INFO");
+
+    for name in REQUIRED_FIELDS.split(' ') {
+        let prefix = format!("{name}=");
+        let value = line.split_whitespace().find_map(|field| field.strip_prefix(&prefix));
+        assert!(value.is_some_and(|value| value.parse::<i64>().is_ok()), "{name} in {line}");
+    }
 }
 
 #[test]
