@@ -16,6 +16,9 @@ use crate::node::{ConnectionState, Node, PeerStatus};
 /// The arguments of `INFO` that select every section.
 const ALL_SECTIONS_KEYWORDS: [&str; 3] = ["all", "everything", "default"];
 
+/// The section with the key counts. They reveal writes, so a reply that has them waits for the log.
+const KEYSPACE_SECTION: &str = "Keyspace";
+
 /// Formats the requested sections of `INFO`, or all of them if `sections` is empty.
 pub(crate) fn info(
     node: &Node,
@@ -26,16 +29,20 @@ pub(crate) fn info(
     let wants_all = sections.is_empty()
         || ALL_SECTIONS_KEYWORDS.iter().any(|keyword| contains_name(sections, keyword));
 
-    // The section without a name is never part of `INFO`.
-    let selected = node.statistics(address, |name| {
-        !name.is_empty() && (wants_all || contains_name(sections, name))
+    // Monitoring sends a plain `INFO`, and needs its reply most while the disk hangs. So the key
+    // counts are then left out, unless the client has asked for them by name.
+    let is_disk_stalled = node.is_disk_stalled();
+
+    let selected = node.statistics(address, |name| match name {
+        // The section without a name is never part of `INFO`.
+        "" => false,
+        KEYSPACE_SECTION if is_disk_stalled => contains_name(sections, name),
+        _ => wants_all || contains_name(sections, name),
     });
 
     let mut text = String::new();
     for (section, statistics) in selected {
-        // Key counts reveal writes, so the reply must wait for the log. No other section waits,
-        // because `INFO persistence` has to work while the disk hangs.
-        if section == "Keyspace" {
+        if section == KEYSPACE_SECTION {
             node.depend_on_whole_log(state);
         }
 

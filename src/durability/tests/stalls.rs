@@ -36,6 +36,18 @@ fn assert_stall_is_reported(faults: Faults, operation: impl FnOnce(&WriteAheadLo
     assert!(!would_report_stall(&log), "the disk has responded");
 }
 
+/// Runs `act` while the log reports an fsync that has been hanging for ten seconds. Other fsyncs
+/// still succeed, and the first of them ends the report.
+pub fn during_stall<R>(log: &WriteAheadLog, act: impl FnOnce() -> R) -> R {
+    log.stalls.fsyncs.watch(|| {
+        for half_seconds_ago in (0..=20).rev() {
+            let sampled_at = Instant::now() - Duration::from_millis(500) * half_seconds_ago;
+            log.stalls.stall_duration_at(sampled_at);
+        }
+        act()
+    })
+}
+
 fn hanging_write() -> Faults {
     Faults { write_hangs: true, ..Faults::default() }
 }
