@@ -4,10 +4,10 @@
 //!
 //! Two clients send `INCR visits` at the same time, one to node A and one to node B. They must not
 //! get the same number. So the nodes elect a *leader*, which puts all requests in one order: the
-//! *log*. Once the leader knows that a majority has stored a request, that request is *committed*.
-//! Every node *applies* the committed requests to its map, in log order. The cluster then behaves
-//! like a single node, for as long as a majority can communicate. This design is called a
-//! *replicated state machine* (§2).
+//! *log*. A request that the leader has added since its election is *committed* once a majority has
+//! stored it, and all earlier ones with it. Every node *applies* the committed requests to its map,
+//! in log order. The cluster then behaves like a single node, for as long as a majority can
+//! communicate. This design is called a *replicated state machine* (§2).
 //!
 //! ```text
 //! client ─► serve: one thread per connection
