@@ -5,7 +5,7 @@
 //! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
-//! - The patches that make `third.rs` practical work, and match their page: `practical.rs`.
+//! - The patches that make `third.rs` practical work, and match their page: `practical/`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!

@@ -3,6 +3,9 @@
 //!
 //! The lesson has four *steps*. Step N is the section "N. …" of the page, the patch `N-….patch`,
 //! and a wrong version of the same number in `mistakes/`. The patches are cumulative.
+//! `commands.rs` runs the commands of the page.
+
+mod commands;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +13,10 @@ use std::process::Command;
 
 use super::{Compiler, Expected, Judge, RAFT_STEP_GROUPS, read_book_file};
 use crate::common::sources::{find_files, read};
-use crate::common::{Output, have, in_threads, is_like, repository, require, run};
+use crate::common::{
+    ChildGuard, Output, RawConnection, assert_has, free_port, have, in_threads, is_like,
+    repository, require, run, shell_quote, spawn, wait_for_text,
+};
 
 const STEPS: [usize; 4] = [1, 2, 3, 4];
 const PATCHES_DIR: &str = "src/book/patches/practical";
@@ -131,7 +137,7 @@ fn the_store_compiles_without_warnings_after_each_step() {
     }
 }
 
-/// Building a simulation takes over a second, so the other steps are left to a slower test below.
+/// Building a simulation takes over a second, so the other steps are left to `commands.rs`.
 #[test]
 fn the_store_with_all_patches_passes_a_few_seeds() {
     require!(have("patch", "patch"));
@@ -193,41 +199,66 @@ fn side_of_diff(diff: &str, sign: char) -> String {
     lines.join("\n")
 }
 
-#[test]
-#[ignore = "compiles four simulations"]
-fn the_simulation_finds_nothing_wrong_after_any_step() {
+/// Replaces a piece of the store after `step`, and expects the simulation to report `property`.
+fn assert_simulation_finds(step: usize, correct: &str, wrong: &str, property: &str) {
     require!(have("patch", "patch"));
+    let copies = Copies::after_step(step, Compiler::with_opt_level(0));
+    let source = read(copies.store_path());
+    assert_has(&source, correct);
+    copies.compiler.write_source("third", &source.replace(correct, wrong));
 
-    for step in STEPS {
-        // Only an optimized simulation tries all 10,000 seeds.
-        let copies = Copies::after_step(step, Compiler::with_opt_level(1));
+    let output = run(copies.compile_simulation().env("SEEDS", "10000"), "");
 
-        assert_simulation_passes(step, &run(&mut copies.compile_simulation(), ""));
-    }
+    assert_has(output.stdout, &format!("{property} is violated: "));
 }
 
 #[test]
-#[ignore = "compiles four simulations"]
-fn the_simulation_finds_each_wrong_version_and_tells_the_story_on_the_page() {
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_leader_that_leaves_itself_out_of_its_quorum() {
+    let correct = "active_peers + this_node < self.majority()";
+    let wrong = "active_peers + this_node <= self.majority()";
+    assert_simulation_finds(3, correct, wrong, "Stable Leader");
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_snapshot_that_is_merged_into_the_map() {
+    let correct = "self.store = request.store;";
+    let wrong = "self.store.extend(request.store);";
+    assert_simulation_finds(4, correct, wrong, "Store Contents");
+}
+
+#[test]
+#[ignore = "compiles a store, and waits for an election"]
+fn a_node_without_descriptors_serves_its_clients_and_postpones_snapshots() {
+    const DESCRIPTORS_MAX: usize = 30;
+    const WRITES_PER_COMPACTION: usize = 100;
+    const SNAPSHOT: &str = "SNAPSHOT 9 leader 500 9 500\nx 2\n\n";
+
     require!(have("patch", "patch"));
+    let copies = Copies::after_step(STEPS.len(), Compiler::with_opt_level(0));
+    let program = shell_quote(copies.compiler.compile(&copies.store_path()));
+    let data_dir = copies.compiler.out_dir.path();
+    let port = free_port();
+    let script = format!("ulimit -n {DESCRIPTORS_MAX}; exec {program} {port} >out 2>&1");
+    let mut command = Command::new("sh");
+    command.args(["-c", &script]).current_dir(data_dir).env("DATA_DIR", data_dir);
+    let _node = ChildGuard(spawn(&mut command));
+    let printed = || fs::read_to_string(data_dir.join("out")).unwrap_or_default();
 
-    for step in STEPS {
-        let section = read_section(step);
-        let (_, after_diff) = section.split_once("\n```diff\n").expect("a wrong version");
-        let (_, folded) = after_diff.split_once("<details>").expect("a folded answer");
-        let story = *find_blocks(folded, "text").first().expect("a story");
-        assert!(story.contains(" is violated: "), "section {step} omits the violation");
+    wait_for_text("Server started", printed);
+    let mut client = RawConnection::connect(port);
+    let idle_clients: Vec<_> = (0..DESCRIPTORS_MAX).map(|_| RawConnection::connect(port)).collect();
+    wait_for_text("elected leader", printed);
 
-        let copies = Copies::after_step(step, Compiler::with_opt_level(0));
-        copies.apply(&find_patch(MISTAKES_DIR, step));
-
-        // The run ends at an early seed, so optimizing would cost more than it saves. Allow as many
-        // seeds as the reader's optimized build tries.
-        let output = run(copies.compile_simulation().env("SEEDS", "10000"), "");
-
-        assert_ne!(output.code, Some(0), "the wrong version of step {step} passes");
-        assert!(is_excerpt_of(story, &output.stdout), "section {step}:\n{}", output.stdout);
+    for _ in 0..WRITES_PER_COMPACTION {
+        client.assert_reply("PUT x 1\n", "OK\r\n");
     }
+    wait_for_text("Too many open files", printed);
+    client.assert_reply(SNAPSHOT, "9 NO\r\n");
+
+    drop(idle_clients);
+    wait_for_text("KEY x 1", || read(data_dir.join(format!("third-{port}.log"))));
 }
 
 /// The last step is optional, so a reader may end with either store.

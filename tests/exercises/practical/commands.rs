@@ -1,0 +1,184 @@
+//! The commands of `practical_raft.md` print what the page shows.
+//!
+//! Each block runs in a new shell, so none can rely on the variables of another. The sections run
+//! side by side, because they mostly wait. Each has a folder and ports of its own, and gets to its
+//! starting point as a reader who is lost would.
+
+use std::fs;
+use std::net::TcpStream;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::{STEPS, assert_simulation_passes, find_blocks, is_excerpt_of, read_section};
+use crate::common::{
+    Output, Terminal, assert_has, free_ports, have, in_threads, repository, require, run,
+    shell_quote,
+};
+use crate::exercises::read_book_file;
+
+const PAGE_PORTS: [&str; 3] = ["7101", "7102", "7103"];
+
+/// The lines of output whose count depends on timing, with the counts that bear out the text. Every
+/// other line must be exactly as on the page.
+const VARYING_LINES: [(&str, RangeInclusive<u32>); 7] = [
+    ("fsyncs of the leader: 1001", 1001..=1020),
+    // On a fast disk, few writes share an fsync.
+    ("fsyncs of the leader: 690", 1..=1000),
+    ("its elections: 5", 2..=20),
+    ("its pre-votes: 4", 2..=20),
+    ("leaders so far: 2", 2..=10),
+    ("lines in the file: 1003", 1002..=1020),
+    // Compaction may be a tick behind.
+    ("lines in the file: 65", 3..=900),
+];
+
+/// Stands in for a reader's copy of the repository.
+struct Checkout {
+    folder: TempDir,
+    first_port: u16,
+}
+
+impl Checkout {
+    /// Builds the store with the patches before that of `step`.
+    fn before_step(step: usize) -> Checkout {
+        let checkout = Checkout { folder: tempfile::tempdir().unwrap(), first_port: free_ports(3) };
+        let book = checkout.folder.path().join("src/book");
+        fs::create_dir_all(&book).unwrap();
+        for name in ["third.rs", "simulation.rs", "patches"] {
+            symlink(repository().join("src/book").join(name), book.join(name)).unwrap();
+        }
+        let functions = checkout.replace_ports(&read_book_file("practical_nodes.sh"));
+        fs::write(book.join("practical_nodes.sh"), functions).unwrap();
+
+        let page = read_book_file("practical_raft.md");
+        let blocks = find_blocks(&page, "sh");
+        if step == 1 {
+            checkout.run(blocks[0]).success();
+        } else {
+            let recovery = blocks.iter().find(|block| block.contains("in 1 2;")).expect("a loop");
+            let finished: Vec<String> = (1..step).map(|step| step.to_string()).collect();
+            checkout.run(&recovery.replace("1 2", &finished.join(" "))).success();
+        }
+        checkout
+    }
+
+    fn replace_ports(&self, text: &str) -> String {
+        // Replace whole numbers in one pass, because a free port may contain one of the page's.
+        let mut replaced = String::new();
+        for piece in text.split_inclusive(|character: char| !character.is_ascii_digit()) {
+            let mut ports = PAGE_PORTS.into_iter().zip(self.first_port..);
+            match ports.find(|(on_page, _)| piece.starts_with(on_page)) {
+                Some((on_page, free)) => replaced += &piece.replace(on_page, &free.to_string()),
+                None => replaced += piece,
+            }
+        }
+        replaced
+    }
+
+    /// Runs a block without its `-O`, which would cost more time than it saves. A simulation still
+    /// tries as many seeds as the reader's.
+    fn run(&self, block: &str) -> Output {
+        let script = self.replace_ports(block).replace(" -O ", " -Dwarnings ");
+
+        let mut shell = Command::new("bash");
+        shell.args(["-c", &script]).current_dir(self.folder.path());
+        shell.env("SEEDS", "10000").env_remove("SEED").env_remove("STAGE");
+        run(&mut shell, "")
+    }
+
+    fn assert_experiment_prints(&self, experiment: &str, shown: &str) {
+        let printed = self.run(experiment).success();
+        let shown = self.replace_ports(shown);
+
+        let is_as_shown = printed.lines().count() == shown.lines().count()
+            && printed.lines().zip(shown.lines()).all(|(line, shown)| is_line_like(line, shown));
+        assert!(is_as_shown, "{experiment}--- printed\n{printed}--- the page\n{shown}");
+        self.assert_no_node_is_left();
+    }
+
+    /// Even a paused node would accept a connection.
+    fn assert_no_node_is_left(&self) {
+        for port in (self.first_port..).take(PAGE_PORTS.len()) {
+            assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "node {port} is left");
+        }
+    }
+}
+
+fn is_line_like(printed: &str, shown: &str) -> bool {
+    let Some((_, counts)) = VARYING_LINES.iter().find(|(line, _)| *line == shown) else {
+        return printed == shown;
+    };
+
+    let label = shown.trim_end_matches(|character: char| character.is_ascii_digit());
+    let count = printed.strip_prefix(label).and_then(|digits| digits.parse().ok());
+    count.is_some_and(|count| counts.contains(&count))
+}
+
+fn work_through_section(step: usize) {
+    let checkout = Checkout::before_step(step);
+    let section = read_section(step);
+    let blocks = find_blocks(&section, "sh");
+    let [before_patch @ .., patch, mistake, checkpoint] = blocks.as_slice() else {
+        panic!("section {step} must end with a patch, a mistake and a checkpoint");
+    };
+    let mut outputs = find_blocks(&section, "text").into_iter();
+
+    let mut experiments = Vec::new();
+    for block in before_patch {
+        if block.starts_with("bash ") {
+            checkout.assert_experiment_prints(block, outputs.next().expect("an output"));
+            experiments.push(block);
+        } else {
+            checkout.run(block).success();
+        }
+    }
+
+    checkout.run(patch).success();
+    for experiment in experiments {
+        checkout.assert_experiment_prints(experiment, outputs.next().expect("a second output"));
+    }
+
+    let story = outputs.next().expect("a story");
+    let printed = checkout.run(mistake).success();
+    assert_has(story, " is violated: ");
+    assert_has(&printed, "test result: FAILED");
+    assert!(is_excerpt_of(story, &printed), "section {step}:\n{printed}");
+
+    // Only this simulation gets through all seeds, so some optimization pays.
+    let checkpoint = checkpoint.replace(" -O ", " -Dwarnings -Copt-level=1 ");
+    assert_simulation_passes(step, &checkout.run(&checkpoint));
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn each_section_works_as_written() {
+    require!(have("patch", "patch"));
+
+    in_threads(STEPS.len(), |index| work_through_section(STEPS[index]));
+}
+
+#[test]
+#[ignore = "compiles a store"]
+fn ctrl_c_leaves_no_paused_node_behind() {
+    const CTRL_C: &str = "\x03";
+
+    let checkout = Checkout::before_step(1);
+    let folder = shell_quote(checkout.folder.path().display());
+    // The shell outlives the experiment. Closing the terminal would end the nodes anyway.
+    let experiment = checkout.replace_ports(
+        "trap : INT; bash -c '. src/book/practical_nodes.sh
+        start 7101 7102; signal STOP 7101; echo paused; retry false'; echo ended; read -r line",
+    );
+    let mut terminal = Terminal::start(&format!("cd {folder}; {experiment}"));
+    terminal.wait_for("paused\n");
+
+    terminal.type_keys(CTRL_C);
+    terminal.wait_for("ended\n");
+
+    checkout.assert_no_node_is_left();
+    terminal.type_line("");
+    terminal.finish();
+}
