@@ -13,16 +13,13 @@ use super::{Node, PeerStatus};
 use crate::base::clock::{self, TOLERANCE_MS};
 use crate::base::error::{Code, Error, Result};
 use crate::base::metrics;
+use crate::base::reason::Cause;
 use crate::base::startup_status;
-use crate::peers::link::status::PeerState;
+use crate::peers::link::status::RaftPeer;
 
 /// Long polls are accepted only while less than this share of `--max-connections` is in use. If
 /// they could take every slot, no client could connect to make the change that they wait for.
 const LONG_POLL_CONNECTIONS_PERCENT: u64 = 90;
-
-/// The words with which advice about the network begins, at the end of a reason of either mode.
-const NETWORK_ADVICE_STARTS: [&str; 4] =
-    [". Check the firewall", ". If this persists", ". Run PEERS", "; run PEERS"];
 
 impl Node {
     /// Returns the reasons why clients should use another node, or nothing if this node is ready.
@@ -49,11 +46,16 @@ impl Node {
 
     /// Returns the reasons not to be ready that the replication mode gives.
     pub(super) fn replication_problems(&self, peers: &[PeerStatus]) -> Vec<String> {
-        let reasons = self.replicator.reasons_not_ready(peers);
-        if reasons.is_empty() || self.own_problems().is_empty() {
-            return reasons;
+        let mut problems = Vec::new();
+        for reason in self.replicator.reasons_not_ready(peers) {
+            let is_advice_a_guess = reason.cause() == Cause::Unknown;
+            if is_advice_a_guess && !self.own_problems().is_empty() {
+                problems.push(reason.symptom().into());
+            } else {
+                problems.push(reason.to_string());
+            }
         }
-        reasons.into_iter().map(without_network_advice).collect()
+        problems
     }
 
     /// Returns the reasons not to be ready that have nothing to do with other nodes.
@@ -141,20 +143,10 @@ impl Node {
     }
 }
 
-/// Returns the symptom that `reason` describes, without any advice about the network.
-fn without_network_advice(mut reason: String) -> String {
-    for advice_start in NETWORK_ADVICE_STARTS {
-        if let Some(position) = reason.find(advice_start) {
-            reason.truncate(position);
-        }
-    }
-    reason
-}
-
 /// Returns a peer whose refusal may be why this Raft node is not ready.
 fn find_relevant_refusal(peers: &[PeerStatus], has_own_problem: bool) -> Option<&PeerStatus> {
     let reaches_leader = peers.iter().any(|peer| {
-        let is_leader = peer.raft.as_ref().is_some_and(|member| member.role == "leader");
+        let is_leader = peer.raft.as_ref().is_some_and(RaftPeer::is_leader);
         is_leader && peer.is_live()
     });
 
@@ -162,9 +154,8 @@ fn find_relevant_refusal(peers: &[PeerStatus], has_own_problem: bool) -> Option<
     let may_blame_seed = !reaches_leader && !has_own_problem;
 
     peers.iter().find(|peer| {
-        let is_refused = matches!(peer.link_state(), PeerState::Refused(_));
         let is_seed = peer.id.is_none();
-        is_refused && (!is_seed || may_blame_seed)
+        peer.is_refused() && (!is_seed || may_blame_seed)
     })
 }
 
@@ -178,7 +169,7 @@ fn skew_warning(clock: &str, ahead_ms: i64, reference: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::link::status::RaftPeer;
+    use crate::peers::link::status::PeerState;
 
     fn peer(id: Option<u64>, role: &'static str, state: PeerState) -> PeerStatus {
         let raft = Some(RaftPeer { role, matched: None, is_behind: false });

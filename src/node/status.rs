@@ -4,6 +4,10 @@ use crate::base::types::NodeId;
 
 pub use crate::peers::link::status::{PeerStatus, RaftPeer};
 
+// The values of `Status::role`. Redis's clients match on them.
+pub(crate) const MASTER: &str = "master";
+pub(crate) const SLAVE: &str = "slave";
+
 /// An operator's command about another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerCommand {
@@ -29,6 +33,12 @@ pub struct Status {
     pub waiting: usize,
     /// What this node knows about the Raft leader; `None` in eventual mode.
     pub leadership: Option<Leadership>,
+}
+
+impl Status {
+    pub(crate) fn is_master(&self) -> bool {
+        self.role == MASTER
+    }
 }
 
 /// What a Raft node knows about its cluster's leader.

@@ -15,7 +15,7 @@ use super::host::Host;
 use crate::base::dates::http_time;
 use crate::base::error::{Error, Result};
 use crate::base::types::{Timestamp, timestamp_to_millis};
-use crate::peers::link::status::PeerState;
+use crate::peers::link::failure::CLOCK_SKEW_REFUSAL;
 use crate::peers::members::list::MemberList;
 use crate::store::version::{HybridClock, max_timestamp_within};
 
@@ -91,21 +91,12 @@ fn majority_timestamp(members: &MemberList) -> Option<Timestamp> {
     timestamps.into_iter().rev().nth(majority - 1)
 }
 
-/// The words that set [`clock_skew_error`] apart from other refusals, which have the same code.
-/// Peers of older releases send them too.
-const CLOCK_SKEW_WORDS: &str = "replication rejected: some writes have timestamps as late as";
-
-/// Returns whether a link is held up by a [`clock_skew_error`], from either of its ends.
-pub(super) fn is_clock_skew_refusal(state: &PeerState) -> bool {
-    matches!(state, PeerState::Refused(refusal) if refusal.message.contains(CLOCK_SKEW_WORDS))
-}
-
 /// Returns the error for a timestamp that is too far in the future. Both the sender and the
 /// receiver show it, so it does not say "this node".
 pub(super) fn clock_skew_error(timestamp: Timestamp) -> Error {
     let until = http_time(UNIX_EPOCH + Duration::from_millis(timestamp_to_millis(timestamp)));
     Error::refused(format!(
-        "{CLOCK_SKEW_WORDS} {until}, more than --max-clock-skew in the future. Find the machine \
+        "{CLOCK_SKEW_REFUSAL} {until}, more than --max-clock-skew in the future. Find the machine \
          whose clock was ahead and correct it (NTP). Then restart its node once with --restamp. If \
          that node has no --data-dir, run `kvstore export --stale`, restart it, and restore the \
          export"

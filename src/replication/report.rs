@@ -7,6 +7,7 @@ use log::{info, warn};
 
 use super::ReplicationManager;
 use crate::base::locks::lock;
+use crate::base::reason::{Cause, Reason};
 use crate::peers::handshake::handler::PeerHandler;
 use crate::peers::link::status::PeerStatus;
 
@@ -66,18 +67,20 @@ impl ReplicationManager {
     ///
     /// Writes travel only from the node that dials to the node that is dialed. A node that
     /// advertises a wrong address can therefore send its own writes, but never receives any.
-    pub(super) fn unreachable_reason(&self) -> Option<String> {
+    pub(super) fn unreachable_reason(&self) -> Option<Reason> {
         let has_inbound = !self.cluster.inbound().incarnations().is_empty();
         let is_overdue = self.cluster.links().values().any(|link| link.status().cannot_dial_back());
         if has_inbound || !is_overdue {
             return None;
         }
 
-        Some(format!(
-            "no other node can connect to {}, so this node does not receive their writes. Check \
-             the firewall, or restart this node with an --advertise HOST:PORT that they can reach",
+        let symptom = format!(
+            "no other node can connect to {}, so this node does not receive their writes",
             self.advertised_address()
-        ))
+        );
+        let advice = "Check the firewall, or restart this node with an --advertise HOST:PORT that \
+                      they can reach";
+        Some(Reason::new(Cause::Unknown, symptom).with_advice(advice))
     }
 
     /// Logs how many peers a node that has just started has reached.

@@ -68,6 +68,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::config::MEMBERS_MAX;
 use crate::consensus::creation::survey::{Answer, Roster, Standing, SurveyReport};
@@ -87,8 +88,8 @@ pub(crate) enum Decision {
     /// Create a cluster of these voters, given by id and address, unless a leader has reached this
     /// node during the survey.
     Create(Vec<(NodeId, String)>),
-    /// Make another survey. The text tells the operator what the node is waiting for.
-    Wait(String),
+    /// Make another survey. The reason tells the operator what the node is waiting for.
+    Wait(Reason),
 }
 
 impl Founding {
@@ -125,12 +126,15 @@ impl Founding {
             }
             return Decision::Create(voters);
         }
-        Decision::Wait(format!(
+
+        let symptom = format!(
             "all nodes have answered, and {} creates the cluster once each of them has reached the \
-             others. If this persists, check that all have the same --peer list, and see what \
-             their /readyz says",
+             others",
             creator.address
-        ))
+        );
+        let advice = "If this persists, check that all have the same --peer list, and see what \
+                      their /readyz says";
+        Decision::Wait(Reason::new(Cause::Unknown, symptom).with_advice(advice))
     }
 
     fn has_same_roster(&self, report: &SurveyReport) -> bool {
@@ -142,7 +146,7 @@ impl Founding {
         &self,
         own: &'a SurveyReport,
         answers: &'a [Answer],
-    ) -> Result<Vec<&'a SurveyReport>, String> {
+    ) -> Result<Vec<&'a SurveyReport>, Reason> {
         let reports: Vec<&SurveyReport> =
             answers.iter().filter_map(|answer| answer.report.as_ref().ok()).collect();
 
@@ -166,30 +170,35 @@ impl Founding {
 
     /// Fails if the sender of `report` has a different `--bootstrap-expect`, or none. A node
     /// without the option never reports a roster.
-    fn check_same_expectation(&self, report: &SurveyReport) -> Result<(), String> {
+    fn check_same_expectation(&self, report: &SurveyReport) -> Result<(), Reason> {
         match report.standing {
-            Standing::Empty { expected, .. } if expected != Some(self.expected) => Err(format!(
-                "{} was not started with --bootstrap-expect {}; restart the nodes with the same \
-                 value",
-                report.address, self.expected
-            )),
+            Standing::Empty { expected, .. } if expected != Some(self.expected) => {
+                let symptom = format!(
+                    "{} was not started with --bootstrap-expect {}",
+                    report.address, self.expected
+                );
+                Err(Reason::other(symptom).with_advice("restart the nodes with the same value"))
+            }
             _ => Ok(()),
         }
     }
 
-    fn check_count(&self, count: usize) -> Result<(), String> {
+    fn check_count(&self, count: usize) -> Result<(), Reason> {
         let expected = usize::from(self.expected);
         if count < expected {
-            return Err(format!(
+            let symptom = format!(
                 "--bootstrap-expect is {expected}, but the --peer addresses lead to only {count} \
-                 of them, including this node. Start the others, and list them all with --peer"
-            ));
+                 of them, including this node"
+            );
+            let advice = "Start the others, and list them all with --peer";
+            return Err(Reason::other(symptom).with_advice(advice));
         }
         if count > MEMBERS_MAX {
-            return Err(format!(
+            let symptom = format!(
                 "the --peer addresses lead to {count} nodes, but a cluster can have only \
-                 {MEMBERS_MAX}; list fewer"
-            ));
+                 {MEMBERS_MAX}"
+            );
+            return Err(Reason::other(symptom).with_advice("list fewer"));
         }
         Ok(())
     }
@@ -200,41 +209,48 @@ impl Founding {
 fn distinct_nodes<'a>(
     own: &'a SurveyReport,
     reports: &[&'a SurveyReport],
-) -> Result<Vec<&'a SurveyReport>, String> {
+) -> Result<Vec<&'a SurveyReport>, Reason> {
     let mut by_id = BTreeMap::from([(own.incarnation.node_id, own)]);
 
     for &report in reports {
         let id = report.incarnation.node_id;
         let first_report = by_id.entry(id).or_insert(report);
         if first_report.incarnation != report.incarnation {
-            return Err(format!(
-                "two processes have the node id {id:016x}. If this persists, {} runs on a copied \
-                 data directory: restart it with an empty --data-dir",
+            let symptom = format!("two processes have the node id {id:016x}");
+            let advice = format!(
+                "If this persists, {} runs on a copied data directory: restart it with an empty \
+                 --data-dir",
                 report.address
-            ));
+            );
+            return Err(Reason::other(symptom).with_advice(advice));
         }
     }
     Ok(by_id.into_values().collect())
 }
 
-fn check_has_no_cluster(report: &SurveyReport, own: &SurveyReport) -> Result<(), String> {
+fn check_has_no_cluster(report: &SurveyReport, own: &SurveyReport) -> Result<(), Reason> {
     let address = &report.address;
     match report.standing {
         Standing::Empty { .. } => Ok(()),
-        Standing::Member(_) => Err(format!(
-            "{address} belongs to a cluster, whose leader has yet to add this node. If this \
-             persists, see what /readyz says there, and check that the leader can connect to this \
-             node at {} (--advertise)",
-            own.address
-        )),
-        Standing::Joining(_) => Err(format!(
-            "{address} has begun to join a cluster. If that cluster no longer exists, restart \
-             {address}"
-        )),
+        Standing::Member(_) => {
+            let symptom =
+                format!("{address} belongs to a cluster, whose leader has yet to add this node");
+            let advice = format!(
+                "If this persists, see what /readyz says there, and check that the leader can \
+                 connect to this node at {} (--advertise)",
+                own.address
+            );
+            Err(Reason::new(Cause::Unknown, symptom).with_advice(advice))
+        }
+        Standing::Joining(_) => {
+            let symptom = format!("{address} has begun to join a cluster");
+            let advice = format!("If that cluster no longer exists, restart {address}");
+            Err(Reason::other(symptom).with_advice(advice))
+        }
     }
 }
 
-fn check_all_answered(answers: &[Answer]) -> Result<(), String> {
+fn check_all_answered(answers: &[Answer]) -> Result<(), Reason> {
     let mut silent = Vec::new();
     for answer in answers {
         if let Err(reason) = &answer.report {
@@ -245,22 +261,20 @@ fn check_all_answered(answers: &[Answer]) -> Result<(), String> {
     if silent.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "waiting for an answer from {}. Any --peer address may have the cluster's data, so start \
-         a node at each one",
-        silent.join(", ")
-    ))
+
+    let symptom = format!("waiting for an answer from {}", silent.join(", "));
+    let advice = "Any --peer address may have the cluster's data, so start a node at each one";
+    Err(Reason::other(symptom).with_advice(advice))
 }
 
 /// Fails if two founders advertise the same address, because the others could then dial only one of
 /// them. `founders` must be sorted by address.
-fn check_distinct_addresses(founders: &[&SurveyReport]) -> Result<(), String> {
+fn check_distinct_addresses(founders: &[&SurveyReport]) -> Result<(), Reason> {
     for pair in founders.windows(2) {
         if pair[0].address == pair[1].address {
-            return Err(format!(
-                "two nodes advertise {}; restart each with its own --advertise HOST:PORT",
-                pair[0].address
-            ));
+            let symptom = format!("two nodes advertise {}", pair[0].address);
+            let advice = "restart each with its own --advertise HOST:PORT";
+            return Err(Reason::other(symptom).with_advice(advice));
         }
     }
     Ok(())

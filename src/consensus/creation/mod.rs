@@ -41,6 +41,7 @@ use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
 use crate::base::log_limiter::LogLimiter;
 use crate::base::random::random_id;
+use crate::base::reason::Reason;
 use crate::base::types::{ClusterId, NodeId};
 use crate::raft::replica::INITIAL_TERM;
 use crate::raft::{Membership, Replica};
@@ -51,7 +52,7 @@ pub(crate) struct Creation {
     /// `None` without `--bootstrap-expect`.
     founding: Mutex<Option<Founding>>,
     /// What the last survey has left this node waiting for.
-    waiting_for: Mutex<Option<String>>,
+    waiting_for: Mutex<Option<Reason>>,
     log_limiter: LogLimiter,
     /// The first cluster whose leader sent AppendEntries to this node while its log was still
     /// without a membership. It is set only under the replica's lock.
@@ -144,7 +145,7 @@ impl Creation {
     }
 
     /// Stores a reason to wait, and logs it unless it is the same as before.
-    fn record_wait(&self, reason: String) {
+    fn record_wait(&self, reason: Reason) {
         let previous = lock(&self.waiting_for).replace(reason.clone());
         if previous.as_ref() != Some(&reason)
             && let Some(suppressed) = self.log_limiter.try_acquire()
@@ -192,7 +193,7 @@ impl Creation {
 
     /// Returns why the node has not created a cluster, once it has made a survey. Returns `None` if
     /// it has a cluster, or has begun to join one.
-    pub(super) fn waiting_for(&self) -> Option<String> {
+    pub(super) fn waiting_for(&self) -> Option<Reason> {
         if self.driver.cluster_id().is_some() || self.joining_cluster_id.get().is_some() {
             return None;
         }

@@ -7,6 +7,7 @@
 use log::warn;
 
 use super::unavailable::Refusals;
+use crate::base::reason::{Cause, Reason};
 use crate::consensus::driver::Driver;
 
 /// The warning waits for this many election timeouts without a leader. A shorter outage is normal
@@ -32,20 +33,32 @@ impl LostMajorityWarning {
         let is_new_outage = outage_ms.is_some() && outage_ms != self.logged_outage_ms;
         if is_new_outage && refusals.has_lost_majority() {
             self.logged_outage_ms = outage_ms;
-            warn!("{}", refusals.with_advice(refusals.unavailable_reason()));
+            warn!("{}", refusals.advise_operator(refusals.unavailable_reason()));
         }
     }
 }
 
 /// Replaces a link's advice to run `PEER FORGET` with a pointer to `/readyz`, if this node has lost
 /// its majority.
-pub(crate) fn without_futile_advice(link_error: String, refusals: &Refusals) -> String {
-    for advice_start in ["; run PEER FORGET", ". If this node has replaced"] {
-        if let Some((problem, _advice)) = link_error.split_once(advice_start)
-            && refusals.has_lost_majority()
-        {
-            return format!("{problem}; see /readyz");
-        }
+pub(crate) fn without_futile_advice(reason: Reason, refusals: &Refusals) -> Reason {
+    if reason.cause() == Cause::MemberReplaced && refusals.has_lost_majority() {
+        return reason.with_advice("see /readyz");
     }
-    link_error
+    reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::membership_change::LOST_MAJORITY_ADVICE;
+
+    /// The web page gets only text from the nodes that it shows, which may be of other releases.
+    #[test]
+    fn the_web_page_knows_the_released_words_with_which_the_advice_begins() {
+        let words = ". Start the missing voters";
+        let reason = Reason::other("no leader").with_advice(LOST_MAJORITY_ADVICE);
+
+        assert!(reason.to_string().contains(words), "{reason}");
+        assert!(include_str!("../../web/page/summary.js").contains(&format!("{words:?}")));
+    }
 }

@@ -91,6 +91,7 @@ struct Arrivals {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Observation {
     role: &'static str,
+    is_leader: bool,
     term: Term,
     leader: Option<NodeId>,
     elections: u64,
@@ -110,6 +111,7 @@ impl Observation {
         let committed_term = replica.log().term_at(replica.commit_index());
         Observation {
             role: role_name(replica),
+            is_leader: replica.is_leader(),
             term: replica.term(),
             leader: replica.leader(),
             elections: replica.counts().elections,
@@ -347,7 +349,7 @@ impl Recording {
         self.accepted_terms.clear();
 
         // While a node leads, it is not waiting for AppendEntries.
-        if after.role == "leader" {
+        if after.is_leader {
             self.last_append_at = None;
         }
     }

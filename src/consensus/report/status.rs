@@ -7,9 +7,10 @@ use super::lost_majority::without_futile_advice;
 use super::replacement::learner_reason;
 use crate::base::clock;
 use crate::base::locks::lock;
+use crate::base::reason::Reason;
 use crate::base::types::NodeId;
 use crate::consensus::Consensus;
-use crate::peers::link::status::{PeerStatus, RaftPeer};
+use crate::peers::link::status::{LEADER, PeerState, PeerStatus, RaftPeer, VOTER};
 use crate::raft::Replica;
 
 /// What readiness depends on, read from the replica at one moment.
@@ -41,7 +42,7 @@ impl Consensus {
     ///
     /// A ready node is a voter, and is either a ready leader or a follower that has all committed
     /// entries and a connection to the leader.
-    pub fn reason_not_ready(&self) -> Option<String> {
+    pub fn reason_not_ready(&self) -> Option<Reason> {
         let view = self.driver.inspect_replica(ReadinessView::of);
 
         // Heartbeats arrive on the leader's link to this node, but requests are forwarded on this
@@ -50,17 +51,17 @@ impl Consensus {
         let is_serving_follower =
             view.is_up_to_date_follower && can_reach_leader && !self.driver.has_stopped_serving();
         if !self.driver.is_ready_leader() && !is_serving_follower {
-            return Some(self.refusals.with_advice(self.refusals.unavailable_reason()));
+            return Some(self.refusals.advise_operator(self.refusals.unavailable_reason()));
         }
 
         if let Some(reason) = self.guard.identity_mismatch_reason() {
-            return Some(reason);
+            return Some(Reason::other(reason));
         }
 
         // A learner can serve clients. But if it reported ready, an operator who is replacing nodes
         // one by one might stop the next voter, and leave the cluster without a majority.
         if !view.is_voter {
-            return Some(learner_reason(&self.driver, &self.links));
+            return Some(Reason::other(learner_reason(&self.driver, &self.links)));
         }
         None
     }
@@ -93,7 +94,11 @@ impl Consensus {
             }
 
             // The majority may have been lost since the link's last attempt.
-            status.error = status.error.map(|error| without_futile_advice(error, &self.refusals));
+            if status.error.is_some()
+                && let PeerState::Connecting(Some(reason)) = link.state()
+            {
+                status.error = Some(without_futile_advice(reason, &self.refusals).to_string());
+            }
             statuses.push(status);
         }
         statuses
@@ -104,9 +109,9 @@ impl Consensus {
 fn describe_peer(replica: &Replica, id: NodeId) -> RaftPeer {
     let members = replica.members();
     let role = if replica.leader() == Some(id) {
-        "leader"
+        LEADER
     } else if members.is_voter(id) {
-        "voter"
+        VOTER
     } else if members.nodes.contains_key(&id) {
         "learner"
     } else {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::error::{Code, Error, NOT_STORED, OUTCOME_UNKNOWN};
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::consensus::creation::Creation;
 use crate::consensus::driver::Driver;
@@ -66,14 +67,17 @@ impl Refusals {
         self.unavailable_count.fetch_add(1, Ordering::Relaxed);
 
         let reason = if self.driver.is_stopping() {
-            "stopping: ask another node".into()
+            Reason::other("stopping: ask another node")
         } else {
             self.unavailable_reason()
         };
         let message = match request {
-            RefusedRequest::Read => reason,
+            RefusedRequest::Read => reason.to_string(),
             RefusedRequest::Write => format!("{reason} ({NOT_STORED})"),
-            RefusedRequest::RemoveMember => self.with_advice(format!("{reason} (not removed)")),
+            RefusedRequest::RemoveMember => {
+                let refusal = Reason::other(format!("{reason} (not removed)"));
+                self.advise_operator(refusal).to_string()
+            }
         };
         Error::refused_as(Code::ClusterDown, message)
     }
@@ -103,13 +107,14 @@ impl Refusals {
     }
 
     /// Explains why this node cannot serve requests. Assumes that it cannot.
-    pub(crate) fn unavailable_reason(&self) -> String {
+    pub(crate) fn unavailable_reason(&self) -> Reason {
         if let Some(reason) = self.driver.stopped_reason() {
-            return reason.clone();
+            return Reason::other(reason);
         }
 
         if let Some(reason) = self.creation.waiting_for() {
-            return format!("this node has not joined a cluster yet: {reason}");
+            let symptom = format!("this node has not joined a cluster yet: {}", reason.symptom());
+            return reason.with_symptom(symptom);
         }
 
         // Collect these first: their locks must not be taken while the replica is locked.
@@ -123,14 +128,14 @@ impl Refusals {
 
     /// Adds the way out to `reason`, if this node has lost its majority. The errors for reads and
     /// writes leave that out, because only an operator can act on it.
-    pub(crate) fn with_advice(&self, reason: String) -> String {
+    pub(crate) fn advise_operator(&self, reason: Reason) -> Reason {
         if !self.has_lost_majority() {
             return reason;
         }
 
         let advice =
             if self.links.has_partition() { PARTITION_ADVICE } else { LOST_MAJORITY_ADVICE };
-        format!("{reason}. {advice}")
+        Reason::other(reason.symptom()).with_advice(advice)
     }
 
     /// Whether this node is a working member that follows no leader, and reaches too few voters.
@@ -159,7 +164,7 @@ fn diagnose(
     connected: &BTreeSet<NodeId>,
     own_address: &str,
     has_partition: bool,
-) -> String {
+) -> Reason {
     let members = replica.members();
 
     // First, the problems of this node itself.
@@ -169,81 +174,93 @@ fn diagnose(
         } else {
             "use another node"
         };
-        return format!("this node's disk is failing: {reason}; {advice}");
+        return Reason::other(format!("this node's disk is failing: {reason}")).with_advice(advice);
     }
 
     // A state transfer delivers the membership last, so an empty one does not show that no leader
     // has reached this node.
     let is_reached = replica.leader().is_some() || replica.is_installing();
     if members.nodes.is_empty() && !is_reached {
-        return format!(
-            "this node has not joined a cluster yet. Run PEERS to see whether its --peer addresses \
-             are reachable. The leader must also be able to connect to this node at {own_address} \
-             (--advertise)"
-        );
+        let symptom = "this node has not joined a cluster yet";
+        return Reason::new(Cause::Unknown, symptom).with_advice(format!(
+            "Run PEERS to see whether its --peer addresses are reachable. The leader must also be \
+             able to connect to this node at {own_address} (--advertise)"
+        ));
     }
     if replica.is_removed() {
-        return "this node was removed from the cluster by PEER FORGET".into();
+        return Reason::other("this node was removed from the cluster by PEER FORGET");
     }
 
     // A new node replays the log from its start, where the membership does not list it yet. Or it
     // receives a state transfer, and has no membership until that is installed.
     if !members.nodes.contains_key(&replica.id()) {
-        return "this node is joining the cluster, and is still receiving its data; use another \
-                node meanwhile. If this persists, check that the cluster has a leader"
-            .into();
+        let symptom = "this node is joining the cluster, and is still receiving its data";
+        return Reason::new(Cause::Unknown, symptom).with_advice(
+            "use another node meanwhile. If this persists, check that the cluster has a leader",
+        );
     }
 
-    // If another node is the leader, this node is behind or cut off, or the leader is slow.
     if let Some(leader) = replica.leader()
         && leader != replica.id()
     {
-        let missing = replica.entries_missing();
-        if missing > 0 {
-            return format!("this node is {missing} committed entries behind; use another node");
-        }
-        if replica.is_receiving() {
-            return "this node is catching up through a state transfer; use another node".into();
-        }
-
-        let name = members.display_name(leader);
-        if !connected.contains(&leader) {
-            return format!(
-                "this node cannot connect to the leader, {name}; run PEERS to see why, or use \
-                 another node"
-            );
-        }
-        return format!("the leader, {name}, has not answered in time");
+        return diagnose_follower(replica, leader, connected);
     }
 
     let reachable = members.voters().filter(|id| is_reachable(replica, connected, *id)).count();
     let needed = members.majority();
     if reachable < needed {
         let voters = members.voters().count();
-        return format!("no leader: {reachable} of {voters} voters answer, {needed} are needed");
+        return Reason::other(format!(
+            "no leader: {reachable} of {voters} voters answer, {needed} are needed"
+        ));
     }
 
     if replica.is_leader() {
-        return "this node is the leader, but is still committing or applying earlier log entries; \
-                retry shortly. If this persists, check the disks and run PEERS to see whether the \
-                followers are keeping up".into();
+        let symptom =
+            "this node is the leader, but is still committing or applying earlier log entries";
+        return Reason::new(Cause::Unknown, symptom).with_advice(
+            "retry shortly. If this persists, check the disks and run PEERS to see whether the \
+             followers are keeping up",
+        );
     }
 
     let awaits_first_election = replica.leaderless_since_ms() > replica.now_ms();
     if awaits_first_election {
-        return "no leader yet: this node is creating a new cluster, and first waits briefly in \
-                case an existing cluster connects to it; retry shortly"
-            .into();
+        let symptom = "no leader yet: this node is creating a new cluster, and first waits briefly \
+                       in case an existing cluster connects to it";
+        return Reason::other(symptom).with_advice("retry shortly");
     }
 
-    let symptom = "no leader: an election may be in progress; retry shortly, or use another node";
+    let symptom = "no leader: an election may be in progress";
+    let retry = "retry shortly, or use another node";
     if has_partition {
-        return format!("{symptom}. {PARTITION_ADVICE}");
+        return Reason::other(symptom).with_advice(format!("{retry}. {PARTITION_ADVICE}"));
     }
-    format!(
-        "{symptom}. If this persists, check that this node can reach the leader, and that the \
-         leader can reach this node at {own_address} (--advertise)"
-    )
+    Reason::new(Cause::Unknown, symptom).with_advice(format!(
+        "{retry}. If this persists, check that this node can reach the leader, and that the leader \
+         can reach this node at {own_address} (--advertise)"
+    ))
+}
+
+/// A follower that cannot serve requests is behind or cut off, or its leader is slow.
+fn diagnose_follower(replica: &Replica, leader: NodeId, connected: &BTreeSet<NodeId>) -> Reason {
+    let missing = replica.entries_missing();
+    if missing > 0 {
+        let symptom = format!("this node is {missing} committed entries behind");
+        return Reason::other(symptom).with_advice("use another node");
+    }
+    if replica.is_receiving() {
+        let symptom = "this node is catching up through a state transfer";
+        return Reason::other(symptom).with_advice("use another node");
+    }
+
+    let name = replica.members().display_name(leader);
+    if !connected.contains(&leader) {
+        let symptom = format!("this node cannot connect to the leader, {name}");
+        let advice = "run PEERS to see why, or use another node";
+        return Reason::new(Cause::Unknown, symptom).with_advice(advice);
+    }
+    Reason::new(Cause::Unknown, format!("the leader, {name}, has not answered in time"))
 }
 
 /// Only a leader tracks the replies of its peers. Any other node has to judge by its links.

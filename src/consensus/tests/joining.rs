@@ -38,7 +38,7 @@ fn node_reached_by_leader() -> TestNode {
 }
 
 fn readiness(node: &TestNode) -> String {
-    node.consensus.reason_not_ready().expect("the node is not ready")
+    node.consensus.reason_not_ready().expect("the node is not ready").to_string()
 }
 
 #[test]

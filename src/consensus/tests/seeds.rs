@@ -48,7 +48,8 @@ fn an_empty_node_that_created_its_own_cluster_stops_serving_when_a_member_asks()
     ask(&consensus);
 
     assert!(consensus.driver.has_stopped_serving());
-    assert!(consensus.refusals.unavailable_reason().contains("empty --data-dir and --peer h:2"));
+    let reason = consensus.refusals.unavailable_reason().to_string();
+    assert!(reason.contains("empty --data-dir and --peer h:2"), "{reason}");
 }
 
 /// Starts a cluster of one, in which a client sets a key and deletes it again.
@@ -164,7 +165,7 @@ fn a_node_that_replays_the_log_from_before_it_joined_does_not_say_that_it_was_re
         .change_replica(|replica| replica.handle_append_entries(2, &request))
         .expect("accepted");
 
-    let reason = consensus.reason_not_ready().expect("the node is not ready");
+    let reason = consensus.reason_not_ready().expect("the node is not ready").to_string();
     assert!(reason.contains("is joining the cluster"), "{reason}");
 }
 

@@ -119,7 +119,7 @@ fn a_failed_read_does_not_fail_the_rest_of_its_batch() {
 fn a_busy_leader_does_not_claim_that_there_is_no_leader() {
     let (leader, _) = elected_leader(&ModelDisk::default());
 
-    let reason = leader.consensus.refusals.unavailable_reason();
+    let reason = leader.consensus.refusals.unavailable_reason().to_string();
 
     assert!(!reason.contains("no leader"), "{reason}");
 }

@@ -12,6 +12,7 @@ use super::verdict::{Verdict, removed_reason};
 use crate::base::clock::ClusterClock;
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
+use crate::base::reason::Reason;
 use crate::base::types::NodeId;
 use crate::config::MEMBERS_MAX;
 use crate::peers::faults::partitions::ALL_PEERS;
@@ -57,10 +58,10 @@ pub trait PeerHandler: Send + Sync {
     /// tells whether the link may use the connection. An error closes the connection.
     fn on_hello_reply(self: Arc<Self>, peer: &Hello, is_member: bool) -> Result<()>;
 
-    /// Returns what to report and log for a link that has failed with `error`. A mode can take out
+    /// Returns what to report and log for a link that cannot reach its peer. A mode can replace
     /// advice that would not work in its present state.
-    fn describe_link_error(&self, error: &Error) -> String {
-        error.to_string()
+    fn revise_advice(&self, reason: Reason) -> Reason {
+        reason
     }
 
     /// Called when a peer has sent all the data that it had at its previous handshake.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use super::handshake::handler::PeerHandler;
 use super::handshake::verdict::{Verdict, classify_peer, verdict_error};
+use super::link::failure::LinkError;
 use super::link::inbound::{InboundPeer, Socket};
 use super::link::status::PeerHandle;
 use super::messages::hello::{Hello, HelloRecipient};
@@ -180,7 +181,7 @@ pub fn handle_hello_reply(
     handler: &Arc<dyn PeerHandler>,
     link: &PeerHandle,
     reply: &Hello,
-) -> Result<()> {
+) -> Result<(), LinkError> {
     let own = handler.local_hello()?;
     let verdict = classify_peer(&**handler, &own, reply);
     if verdict == Verdict::SelfRemoved {
@@ -200,7 +201,7 @@ fn update_member_list(
     verdict: Verdict,
     own: &Hello,
     reply: &Hello,
-) -> Result<()> {
+) -> Result<(), LinkError> {
     let link_id = link.link_id;
     let address = link.address();
     let mut members = lock(handler.member_list());
@@ -221,12 +222,12 @@ fn update_member_list(
 
     match verdict {
         Verdict::Member if link.is_service() => {
-            members.handle_service_reply(link_id, &address, reply)
+            Ok(members.handle_service_reply(link_id, &address, reply)?)
         }
-        Verdict::Member => members.handle_member_reply(link_id, &address, reply),
+        Verdict::Member => Ok(members.handle_member_reply(link_id, &address, reply)?),
         // This node is banned, but the peer accepts a handoff.
         Verdict::SelfRemoved if reply.is_for(own.node_id) => {
-            members.handle_member_reply(link_id, &address, reply)
+            Ok(members.handle_member_reply(link_id, &address, reply)?)
         }
         // The link reached a node that it would accept, and was refused all the same. So that node
         // regards this one as part of another cluster.

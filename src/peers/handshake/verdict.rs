@@ -58,10 +58,12 @@
 //! [`PeerHandle::check_duplicate`]: crate::peers::link::status::PeerHandle::check_duplicate
 
 use super::handler::PeerHandler;
-use crate::base::error::{Code, Error, Refusal};
+use crate::base::error::Error;
 use crate::base::limits::escape_text;
 use crate::base::locks::lock;
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
+use crate::peers::link::failure::LinkError;
 use crate::peers::members::list::MemberList;
 use crate::peers::messages::hello::{Hello, HelloRecipient, mode_mismatch_error};
 
@@ -193,74 +195,78 @@ fn is_original(candidate: &Hello, other: &Hello) -> bool {
 }
 
 /// Returns the error that explains why this node and `peer` do not replicate with each other.
-///
-/// The kind of error matters. [`Error::Refused`] shows up as `refused` in `PEERS`, and can make
-/// this node unready. [`Error::Unreachable`] means that the node it wanted is not there, and is
-/// used where a stranger's response says nothing about this node's health.
-pub fn verdict_error(verdict: Verdict, own: &Hello, peer: &Hello) -> Error {
+pub fn verdict_error(verdict: Verdict, own: &Hello, peer: &Hello) -> LinkError {
     let own_address = &own.address;
     let peer_address = escape_text(&peer.address);
 
     match verdict {
-        Verdict::ModeMismatch => mode_mismatch_error(),
-        Verdict::NameMismatch => Error::refused(format!(
-            "the node at {peer_address} belongs to cluster '{}', but the node at {own_address} to \
-             '{}'; if they should form one cluster, start both with the same --cluster",
-            escape_text(&peer.cluster),
-            own.cluster
-        )),
-        Verdict::PeerIsDuplicate => Error::refused(duplicate_id_reason(peer)),
-        // `PeerState::suspects_duplicate_id` recognizes these two by their code.
-        Verdict::SelfIsDuplicate if peer.node_id == own.node_id => {
-            Error::refused_as(Code::ClusterDown, duplicate_id_reason(own))
+        Verdict::ModeMismatch => mode_mismatch_error().into(),
+        Verdict::NameMismatch => {
+            let symptom = format!(
+                "the node at {peer_address} belongs to cluster '{}', but the node at {own_address} \
+                 to '{}'",
+                escape_text(&peer.cluster),
+                own.cluster
+            );
+            let advice = "if they should form one cluster, start both with the same --cluster";
+            LinkError::Refused(Reason::other(symptom).with_advice(advice))
         }
-        Verdict::SelfIsDuplicate => duplicate_check_error(own, peer),
-        Verdict::PossibleDuplicate => Error::refused(format!(
+        Verdict::PeerIsDuplicate => LinkError::Refused(duplicate_id_reason(Cause::Other, peer)),
+        Verdict::SelfIsDuplicate if peer.node_id == own.node_id => {
+            LinkError::Refused(duplicate_id_reason(Cause::DuplicateId, own))
+        }
+        Verdict::SelfIsDuplicate => LinkError::Refused(duplicate_check_reason(own, peer)),
+        Verdict::PossibleDuplicate => LinkError::Refused(Reason::other(format!(
             "another process with node id {:016x} is still connected; checking whether it is alive",
             peer.node_id
-        )),
-        Verdict::SelfRemoved => Error::refused(removed_reason(own.is_raft)),
-        Verdict::PeerRemoved => banned_error(peer.node_id),
-        Verdict::ClusterIdMismatch => Error::Unreachable(format!(
-            "{own_address} and {peer_address} belong to different clusters, which keep running \
-             separately. To merge them, back up one with `kvstore export --stale`, restart its \
-             nodes with an empty --data-dir and a --peer in the other, and restore the keys that \
-             are missing there"
-        )),
+        ))),
+        Verdict::SelfRemoved => LinkError::Refused(Reason::other(removed_reason(own.is_raft))),
+        Verdict::PeerRemoved => banned_error(peer.node_id).into(),
+        Verdict::ClusterIdMismatch => {
+            let symptom = format!(
+                "{own_address} and {peer_address} belong to different clusters, which keep running \
+                 separately"
+            );
+            let advice = "To merge them, back up one with `kvstore export --stale`, restart its \
+                          nodes with an empty --data-dir and a --peer in the other, and restore \
+                          the keys that are missing there";
+            LinkError::Unreachable(Reason::other(symptom).with_advice(advice))
+        }
         // Callers handle `Member` and `Itself` before they ask for an error.
-        Verdict::Misdirected | Verdict::Member | Verdict::Itself => Error::Unreachable(format!(
-            "{peer_address} connected to {own_address} but expected a different node id there. If \
-             the node at {own_address} has lost its data, restart it with --peer {peer_address} to \
-             rejoin the cluster"
-        )),
+        Verdict::Misdirected | Verdict::Member | Verdict::Itself => {
+            let symptom = format!(
+                "{peer_address} connected to {own_address} but expected a different node id there"
+            );
+            let advice = format!(
+                "If the node at {own_address} has lost its data, restart it with --peer \
+                 {peer_address} to rejoin the cluster"
+            );
+            LinkError::Unreachable(Reason::other(symptom).with_advice(advice))
+        }
     }
 }
 
-/// The words that set [`duplicate_check_error`] apart from other refusals. A [`Refusal`] has only a
-/// code and a message, and the code is shared with the other signs of a duplicate id.
-const DUPLICATE_CHECK_WORDS: &str =
-    "to confirm that the previous process with this node id has exited";
-
-/// Returns the error that this node reports while `peer` checks whether this node's previous
-/// process is still alive.
-fn duplicate_check_error(own: &Hello, peer: &Hello) -> Error {
-    let reason = format!(
-        "waiting for {} {DUPLICATE_CHECK_WORDS}. This is normal for a few seconds after a restart. \
-         If it persists, {}",
-        escape_text(&peer.address),
-        duplicate_id_reason(own)
+/// Returns what this node reports while `peer` checks whether this node's previous process is still
+/// alive.
+fn duplicate_check_reason(own: &Hello, peer: &Hello) -> Reason {
+    let symptom = format!(
+        "waiting for {} to confirm that the previous process with this node id has exited",
+        escape_text(&peer.address)
     );
-    Error::refused_as(Code::ClusterDown, reason)
-}
-
-/// Returns whether `refusal` comes from [`duplicate_check_error`].
-pub(in crate::peers) fn is_duplicate_check(refusal: &Refusal) -> bool {
-    refusal.code == Code::ClusterDown && refusal.message.contains(DUPLICATE_CHECK_WORDS)
+    let advice = format!(
+        "This is normal for a few seconds after a restart. If it persists, {}",
+        duplicate_id_reason(Cause::DuplicateId, own)
+    );
+    Reason::new(Cause::DuplicateCheck, symptom).with_advice(advice)
 }
 
 /// Tells the operator what to do with the process that counts as the copy.
-fn duplicate_id_reason(copy: &Hello) -> String {
+fn duplicate_id_reason(cause: Cause, copy: &Hello) -> Reason {
     let address = escape_text(&copy.address);
+    let symptom = format!(
+        "two running nodes have the id {:016x}, because one uses a copied data directory",
+        copy.node_id
+    );
 
     // The copy of a Raft member cannot commit writes of its own, unless it is the only voter.
     let first_step = if copy.is_raft {
@@ -268,11 +274,9 @@ fn duplicate_id_reason(copy: &Hello) -> String {
     } else {
         format!("Back up {address} with `kvstore export --stale`, then restart it")
     };
-    format!(
-        "two running nodes have the id {:016x}, because one uses a copied data directory. \
-         {first_step} with an empty --data-dir and the --peer address of a member",
-        copy.node_id
-    )
+    let advice =
+        format!("{first_step} with an empty --data-dir and the --peer address of a member");
+    Reason::new(cause, symptom).with_advice(advice)
 }
 
 /// Returns the message of a node at whose address `dialer` expected a member of its own cluster.

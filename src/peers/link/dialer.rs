@@ -35,16 +35,17 @@
 //! check for [duplicate ids](crate::peers::handshake::verdict). Raft's own heartbeats are separate
 //! from these.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use log::warn;
 
+use super::failure::LinkError;
 use super::protocol::{LinkProtocol, Step, SyncState, Target};
 use super::status::{PeerHandle, PeerState};
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
 use crate::base::random::Random;
+use crate::base::reason::Cause;
 use crate::command::parse_unsigned;
 use crate::peers::handshake;
 use crate::peers::handshake::handler::{PeerHandler, link_closed_error};
@@ -185,12 +186,12 @@ impl<P: LinkProtocol> Dialer<P> {
                 return;
             }
             ([PeerRequest::Hello(_)], [reply]) => self.handle_hello_reply(now_ms, reply),
-            _ => self.protocol.handle_replies(now_ms, requests, replies),
+            _ => self.protocol.handle_replies(now_ms, requests, replies).map_err(LinkError::from),
         };
 
         self.publish_sync_state();
         if let Err(error) = outcome {
-            self.on_disconnect(now_ms, error);
+            self.handle_failure(now_ms, error);
         }
     }
 
@@ -210,6 +211,10 @@ impl<P: LinkProtocol> Dialer<P> {
     /// Called when the connection has failed, or could not be opened. Schedules the next attempt,
     /// unless the peer has been removed.
     pub fn on_disconnect(&mut self, now_ms: u64, error: Error) {
+        self.handle_failure(now_ms, error.into());
+    }
+
+    fn handle_failure(&mut self, now_ms: u64, error: LinkError) {
         // PARTITION and PEER FORGET close the socket on purpose. The error is then not reported.
         let retry = match self.target() {
             Target::Removed => {
@@ -262,8 +267,8 @@ impl<P: LinkProtocol> Dialer<P> {
     }
 
     /// Publishes a failure, and decides where and how soon to try again.
-    fn record_failure(&mut self, now_ms: u64, error: Error) -> Retry {
-        let is_refusal = matches!(error, Error::Refused(_));
+    fn record_failure(&mut self, now_ms: u64, error: LinkError) -> Retry {
+        let is_refusal = matches!(error, LinkError::Refused(_));
         let had_handshake = self.peer.connected_id().is_some();
         let was_live = self.peer.state() == PeerState::Live;
         let has_lasted = match self.stage {
@@ -284,8 +289,10 @@ impl<P: LinkProtocol> Dialer<P> {
         }
 
         self.peer.set_state(match error {
-            Error::Refused(refusal) => PeerState::Refused(refusal),
-            error => PeerState::Connecting(self.handler.describe_link_error(&error)),
+            LinkError::Refused(reason) => PeerState::Refused(reason),
+            LinkError::Unreachable(reason) => {
+                PeerState::Connecting(Some(self.handler.revise_advice(reason)))
+            }
         });
         self.update_duplicate_warning(now_ms);
 
@@ -297,7 +304,7 @@ impl<P: LinkProtocol> Dialer<P> {
     /// Warns once if the peer has suspected this node of being a copy for too long.
     fn update_duplicate_warning(&mut self, now_ms: u64) {
         let state = self.peer.state();
-        if !state.awaits_duplicate_check() {
+        if !state.is_refused_for(Cause::DuplicateCheck) {
             self.duplicate_warning = DuplicateWarning::NotNeeded;
             return;
         }
@@ -317,9 +324,8 @@ impl<P: LinkProtocol> Dialer<P> {
 
     /// Publishes whether one of the peer's own addresses has timed out, so that links that are
     /// searching for other peers do not wait there too.
-    fn record_silence(&self, error: &Error) {
-        let has_timed_out =
-            matches!(error, Error::Io(error) if error.kind() == ErrorKind::TimedOut);
+    fn record_silence(&self, error: &LinkError) {
+        let has_timed_out = error.reason().cause() == Cause::Timeout;
         let address = self.peer.address();
 
         let members = lock(self.handler.member_list());
@@ -401,11 +407,11 @@ impl<P: LinkProtocol> Dialer<P> {
         Ok(Step::Send(vec![PeerRequest::Hello(hello)]))
     }
 
-    fn handle_hello_reply(&mut self, now_ms: u64, reply: &PeerReply) -> Result<()> {
+    fn handle_hello_reply(&mut self, now_ms: u64, reply: &PeerReply) -> Result<(), LinkError> {
         let hello = match reply {
             PeerReply::Hello(hello) => hello,
-            PeerReply::Error(reason) => return Err(peer_error(reason)),
-            _ => return Err(unexpected_reply_error()),
+            PeerReply::Error(reason) => return Err(peer_error(reason).into()),
+            _ => return Err(unexpected_reply_error().into()),
         };
         handshake::handle_hello_reply(&self.handler, &self.peer, hello)?;
 

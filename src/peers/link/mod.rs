@@ -5,6 +5,7 @@
 //! | [`worker`] | the link's thread, which writes to the peer's socket with blocking I/O |
 //! | [`wire`] | that socket, with a timeout on inactivity |
 //! | [`dialer`] | decides when to dial, and what to do after a failure |
+//! | [`failure`] | why an attempt or a connection has failed |
 //! | [`protocol`] | the trait through which a replication mode decides what to send |
 //! | [`batch_size`] | adapts the size of batches to the connection's speed |
 //! | [`status`] | the link's state, as other threads see it |
@@ -12,6 +13,7 @@
 
 pub mod batch_size;
 pub mod dialer;
+pub(crate) mod failure;
 pub mod inbound;
 pub mod protocol;
 pub mod status;

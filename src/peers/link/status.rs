@@ -15,13 +15,13 @@ use std::time::Duration;
 use log::{info, warn};
 
 use crate::base::clock::ClusterClock;
-use crate::base::error::{Code, Refusal};
 use crate::base::limits::escape_text;
 use crate::base::locks::{Latch, Waker, lock};
 use crate::base::log_limiter::LogLimiter;
 use crate::base::metrics;
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::{Index, NodeId, RunId};
-use crate::peers::handshake::verdict::{Verdict, is_duplicate_check};
+use crate::peers::handshake::verdict::Verdict;
 use crate::peers::identity::{Incarnation, LinkId};
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::PeerReply;
@@ -41,11 +41,15 @@ const LIVE: &str = "live";
 const PARTITIONED: &str = "partitioned";
 const REFUSED_PREFIX: &str = "refused: ";
 
+// The same holds for the words for the roles that vote.
+pub(crate) const LEADER: &str = "leader";
+pub(crate) const VOTER: &str = "voter";
+
 /// The state of the link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// Not connected. Holds the reason for the last failure, which is empty before the first one.
-    Connecting(String),
+    /// Not connected. Holds the reason for the last failure, if there has been one.
+    Connecting(Option<Reason>),
     /// Connected, but the peer may still be missing data.
     Syncing,
     /// The peer has caught up, and changes are sent as they happen.
@@ -54,29 +58,23 @@ pub enum PeerState {
     Partitioned,
     /// One of the two nodes refuses the other, or the peer refuses some records. The link keeps
     /// trying.
-    Refused(Refusal),
+    Refused(Reason),
 }
 
 impl PeerState {
-    /// Creates a [`PeerState::Refused`] with the general error code.
+    /// Creates a [`PeerState::Refused`] with [`Cause::Other`].
     pub fn refused(reason: &str) -> Self {
-        PeerState::Refused(Refusal { code: Code::General, message: reason.into() })
+        PeerState::Refused(Reason::other(reason))
     }
 
-    /// Returns whether the peer refuses values because of its own disk.
-    pub(crate) fn is_peer_disk_full(&self) -> bool {
-        matches!(self, PeerState::Refused(refusal) if refusal.message == FULL_DISK)
+    /// Returns whether the link is refused, and for this cause.
+    pub(crate) fn is_refused_for(&self, cause: Cause) -> bool {
+        matches!(self, PeerState::Refused(reason) if reason.cause() == cause)
     }
 
     /// Returns whether the handshake failed because another process may be using this node's id.
     pub fn suspects_duplicate_id(&self) -> bool {
-        matches!(self, PeerState::Refused(refusal) if refusal.code == Code::ClusterDown)
-    }
-
-    /// Returns whether that suspicion rests only on the peer's connection to another incarnation of
-    /// this node, as it does for a moment after any quick restart.
-    pub(in crate::peers) fn awaits_duplicate_check(&self) -> bool {
-        matches!(self, PeerState::Refused(refusal) if is_duplicate_check(refusal))
+        self.is_refused_for(Cause::DuplicateId) || self.is_refused_for(Cause::DuplicateCheck)
     }
 }
 
@@ -88,7 +86,7 @@ impl fmt::Display for PeerState {
             PeerState::Syncing => f.write_str(SYNCING),
             PeerState::Live => f.write_str(LIVE),
             PeerState::Partitioned => f.write_str(PARTITIONED),
-            PeerState::Refused(refusal) => write!(f, "{REFUSED_PREFIX}{}", refusal.message),
+            PeerState::Refused(reason) => write!(f, "{REFUSED_PREFIX}{reason}"),
         }
     }
 }
@@ -139,25 +137,34 @@ pub struct RaftPeer {
     pub is_behind: bool,
 }
 
-impl PeerStatus {
-    /// Decodes [`Self::state`], which is text because it is part of the public interface. The text
-    /// does not include the code of a refusal, so that is always [`Code::General`].
-    pub(crate) fn link_state(&self) -> PeerState {
-        if let Some(reason) = self.state.strip_prefix(REFUSED_PREFIX) {
-            return PeerState::refused(reason);
-        }
-
-        match self.state.as_str() {
-            SYNCING => PeerState::Syncing,
-            LIVE => PeerState::Live,
-            PARTITIONED => PeerState::Partitioned,
-            _ => PeerState::Connecting(self.error.clone().unwrap_or_default()),
-        }
+/// [`RaftPeer::role`] is text, because it is part of the public interface.
+impl RaftPeer {
+    pub(crate) fn is_leader(&self) -> bool {
+        self.role == LEADER
     }
 
-    /// Returns whether the link to the peer is [`PeerState::Live`].
+    pub(crate) fn can_vote(&self) -> bool {
+        matches!(self.role, LEADER | VOTER)
+    }
+}
+
+/// [`PeerStatus::state`] is text, because it is part of the public interface.
+impl PeerStatus {
     pub(crate) fn is_live(&self) -> bool {
-        self.link_state() == PeerState::Live
+        self.state == LIVE
+    }
+
+    pub(crate) fn is_syncing(&self) -> bool {
+        self.state == SYNCING
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.state.starts_with(REFUSED_PREFIX)
+    }
+
+    /// Returns whether the peer refuses values because of its own disk.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.state.strip_prefix(REFUSED_PREFIX) == Some(FULL_DISK)
     }
 }
 
@@ -229,7 +236,7 @@ impl PeerHandle {
             address: address.into(),
             is_service: false,
             advertised: String::new(),
-            state: PeerState::Connecting(String::new()),
+            state: PeerState::Connecting(None),
             connected: None,
             duplicate_check: None,
             version: None,
@@ -254,7 +261,7 @@ impl PeerHandle {
     pub fn status(&self, id: Option<NodeId>, clock: &ClusterClock) -> PeerStatus {
         let info = self.info();
         let error = match &info.state {
-            PeerState::Connecting(reason) if !reason.is_empty() => Some(reason.clone()),
+            PeerState::Connecting(Some(reason)) => Some(reason.to_string()),
             _ => None,
         };
 
@@ -371,7 +378,7 @@ impl PeerHandle {
     }
 
     fn log_transition(&self, address: &str, previous: &PeerState, state: &PeerState) {
-        let is_first_attempt = *previous == PeerState::Connecting(String::new());
+        let is_first_attempt = *previous == PeerState::Connecting(None);
 
         // Log only the first of a series of failures, because the reason may differ every time.
         let is_still_connecting = matches!(previous, PeerState::Connecting(_))
@@ -385,23 +392,22 @@ impl PeerHandle {
             info!("peer {address} is no longer partitioned");
         }
         match state {
+            PeerState::Connecting(None) => {}
             // Nodes start in any order, so a peer that is not up yet is no cause for a warning.
-            PeerState::Connecting(reason) if is_first_attempt => {
+            PeerState::Connecting(Some(reason)) if is_first_attempt => {
                 info!("peer {address} is not reachable yet; retrying: {reason}{suppressed}")
             }
-            PeerState::Connecting(reason) => {
+            PeerState::Connecting(Some(reason)) => {
                 warn!("lost the connection to peer {address}: {reason}{suppressed}")
             }
             PeerState::Syncing => info!("peer {address} is connected; syncing{suppressed}"),
             PeerState::Live => info!("peer {address} is live{suppressed}"),
             PeerState::Partitioned => warn!("peer {address} is cut off by PARTITION{suppressed}"),
             // If this persists, the dialer logs the refusal as a warning.
-            PeerState::Refused(_) if state.awaits_duplicate_check() => {
+            PeerState::Refused(reason) if reason.cause() == Cause::DuplicateCheck => {
                 info!("peer {address} is checking that this node has restarted{suppressed}");
             }
-            PeerState::Refused(refusal) => {
-                warn!("peer {address} refused: {}{suppressed}", refusal.message);
-            }
+            PeerState::Refused(reason) => warn!("peer {address} refused: {reason}{suppressed}"),
         }
     }
 
@@ -466,5 +472,27 @@ impl PeerHandle {
         if let Some(DuplicateCheck::Pending(run_id)) = info.duplicate_check {
             info.duplicate_check = Some(DuplicateCheck::Confirmed(run_id));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released tools read these words in `PEERS`, and programs read them in a [`PeerStatus`].
+    #[test]
+    fn states_and_roles_keep_their_released_words() {
+        let states = [
+            (PeerState::Connecting(None), "connecting"),
+            (PeerState::Syncing, "syncing"),
+            (PeerState::Live, "live"),
+            (PeerState::Partitioned, "partitioned"),
+            (PeerState::refused(FULL_DISK), "refused: full disk"),
+        ];
+
+        for (state, text) in states {
+            assert_eq!(state.to_string(), text);
+        }
+        assert_eq!([LEADER, VOTER], ["leader", "voter"]);
     }
 }

@@ -29,6 +29,7 @@ use crate::base::limits::escape_message;
 use crate::base::metrics;
 use crate::base::platform::{read_socket, write_socket};
 use crate::base::sockets::{connect_rotating, is_closed_or_readable};
+use crate::command::BEFORE_QUOTED_ARGS;
 use crate::config::Configuration;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::protocol::resp::client::{Response, encode_request};
@@ -141,7 +142,7 @@ impl PeerConnection {
 
         // Redis quotes the arguments of a command that it does not know. Cut them off, so that the
         // password does not end up in the log.
-        let reason = escape_message(message.split(", with args").next().unwrap_or_default());
+        let reason = escape_message(message.split(BEFORE_QUOTED_ARGS).next().unwrap_or_default());
         Err(Error::refused(format!(
             "the peer did not take the password ({reason}); give all nodes the same one"
         )))

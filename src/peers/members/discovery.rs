@@ -31,9 +31,11 @@ use super::bans::BanAge;
 use super::entry::{KnownNode, Member};
 use super::list::{AddressSource, MemberList};
 use crate::base::error::{Error, Result};
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::peers::handshake::verdict::data_loss_reason;
 use crate::peers::identity::LinkId;
+use crate::peers::link::failure::LinkError;
 use crate::peers::messages::hello::Hello;
 
 /// An unknown node that dialed this node's address, and expected another node id there. That
@@ -54,14 +56,14 @@ impl MemberList {
         link_id: LinkId,
         address: &str,
         responder: NodeId,
-    ) -> Result<()> {
+    ) -> Result<(), LinkError> {
         let member = self.by_link.get(&link_id).ok_or_else(link_removed_error)?;
 
         match member.id() {
             Some(expected) if expected == responder => Ok(()),
             Some(expected) => Err(self.handle_wrong_node(link_id, address, expected, responder)),
             None if responder == self.identity.node_id => {
-                Err(self.handle_seed_loop(link_id, address))
+                Err(self.handle_seed_loop(link_id, address).into())
             }
             // A seed accepts any other node.
             None => Ok(()),
@@ -94,9 +96,9 @@ impl MemberList {
         address: &str,
         expected: NodeId,
         responder: NodeId,
-    ) -> Error {
+    ) -> LinkError {
         let Some(Member::Node(member)) = self.by_link.get_mut(&link_id) else {
-            return link_removed_error();
+            return link_removed_error().into();
         };
 
         // A fallback address was only a guess, so the member may well be alive elsewhere.
@@ -110,17 +112,19 @@ impl MemberList {
             {
                 self.add(Member::vacated_seed(&seed));
             }
-            return Error::Unreachable(format!(
-                "node {expected:016x} was not found at {address} either"
-            ));
+            let symptom = format!("node {expected:016x} was not found at {address} either");
+            return LinkError::Unreachable(Reason::other(symptom));
         }
 
         if responder == self.identity.node_id {
-            return Error::Unreachable(format!(
-                "{address} leads to this node itself. If this node has replaced node \
-                 {expected:016x}, run PEER FORGET {expected:016x}. If that node is running \
-                 elsewhere, restart it with an --advertise HOST:PORT at which it can be reached"
-            ));
+            let symptom = format!("{address} leads to this node itself");
+            let advice = format!(
+                "If this node has replaced node {expected:016x}, run PEER FORGET {expected:016x}. \
+                 If that node is running elsewhere, restart it with an --advertise HOST:PORT at \
+                 which it can be reached"
+            );
+            let reason = Reason::new(Cause::MemberReplaced, symptom).with_advice(advice);
+            return LinkError::Unreachable(reason);
         }
 
         // Another node has taken over the member's address. A durable member may still return
@@ -129,10 +133,13 @@ impl MemberList {
         if !member.is_durable {
             self.remove_member(link_id);
         }
-        Error::Unreachable(format!(
+
+        let symptom = format!(
             "expected node {expected:016x} at {address}, but found {responder:016x}, which is new \
-             or belongs to another cluster; run PEER FORGET {expected:016x} if it is gone for good"
-        ))
+             or belongs to another cluster"
+        );
+        let advice = format!("run PEER FORGET {expected:016x} if it is gone for good");
+        LinkError::Unreachable(Reason::new(Cause::MemberReplaced, symptom).with_advice(advice))
     }
 
     /// Records the responder as a member, and merges the members and bans that it has gossiped.

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::{FakeNode, peer_hello};
-use crate::base::error::Error;
 use crate::base::locks::lock;
+use crate::base::reason::Cause;
 use crate::peers::handshake::accept_hello;
 use crate::peers::handshake::handler::PeerHandler;
 use crate::peers::handshake::verdict::{Verdict, classify_peer, verdict_error};
+use crate::peers::link::failure::LinkError;
 use crate::peers::link::inbound::tests::NoSocket;
 use crate::peers::link::status::PeerState;
 use crate::peers::members::list::AddressSource;
@@ -69,17 +70,17 @@ fn only_the_check_after_a_restart_counts_as_routine() {
     let own = Hello { node_id: 1, ..peer_hello() };
     let state_after_reply_from = |peer: &Hello| {
         let error = verdict_error(Verdict::SelfIsDuplicate, &own, peer);
-        let Error::Refused(refusal) = error else { panic!("{error} is not a refusal") };
-        PeerState::Refused(refusal)
+        let LinkError::Refused(reason) = error else { panic!("{error} is not a refusal") };
+        PeerState::Refused(reason)
     };
 
     let refused_by_peer = state_after_reply_from(&peer_hello());
     assert!(refused_by_peer.suspects_duplicate_id());
-    assert!(refused_by_peer.awaits_duplicate_check());
+    assert!(refused_by_peer.is_refused_for(Cause::DuplicateCheck));
 
     let refused_by_twin = state_after_reply_from(&own);
     assert!(refused_by_twin.suspects_duplicate_id());
-    assert!(!refused_by_twin.awaits_duplicate_check());
+    assert!(!refused_by_twin.is_refused_for(Cause::DuplicateCheck));
 }
 
 fn partition_all(node: &FakeNode) {

@@ -12,7 +12,7 @@
 //! | 2. B refuses `PEER STABLE`, which A sends on each new connection. A concludes that B's disk is full. | [`DiskSpace::from_poll_reply`] |
 //! | 3. A's link sends only deletes. | [`DiskSpace::restrict`] |
 //! | 4. The link is not live, so it acknowledges no write. `PEERS` on A shows `refused: full disk`. | [`DiskSpace::refusal`] |
-//! | 5. That refusal does not make A unready. | [`DiskSpace::blames_this_node`] |
+//! | 5. That refusal does not make A unready. | `majority_refused_reason` in `replicator.rs` |
 //! | 6. Once B answers a poll, the next anti-entropy round sends the values that were left out. | [`DiskSpace::from_poll_reply`] |
 //!
 //! Three things follow for other code. B answers anti-entropy requests without the usual fsync, so
@@ -27,7 +27,7 @@
 use crate::base::error::Error;
 use crate::peers::link::batch_size::BatchLimits;
 use crate::peers::link::protocol::SyncState;
-use crate::peers::link::status::{FULL_DISK, PeerState};
+use crate::peers::link::status::FULL_DISK;
 use crate::peers::messages::requests::{PeerReply, peer_error};
 use crate::store::expiry_update::decode_log;
 
@@ -81,11 +81,5 @@ impl DiskSpace {
             DiskSpace::Available => None,
             DiskSpace::Full => Some(SyncState::Refused(FULL_DISK)),
         }
-    }
-
-    /// Returns whether a link's state is a refusal that may be this node's fault. A peer's full
-    /// disk says nothing about this node.
-    pub(crate) fn blames_this_node(state: &PeerState) -> bool {
-        matches!(state, PeerState::Refused(_)) && !state.is_peer_disk_full()
     }
 }

@@ -63,6 +63,7 @@ use log::info;
 use super::initial_syncs::{CompletedSync, InitialSyncs};
 use super::late_copy::LateCopy;
 use crate::base::locks::lock;
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::RunId;
 use crate::durability::seeds_file::SeedsFile;
 use crate::peers::identity::LinkId;
@@ -453,36 +454,37 @@ impl Bootstrap {
     }
 
     /// Returns the message for `/readyz` if this node may be missing data.
-    pub fn missing_data_reason(&self) -> Option<String> {
+    pub fn missing_data_reason(&self) -> Option<Reason> {
         // The cached state may be a second old, and a timeout may have passed since then.
         self.update();
 
         let is_data_arriving = self.is_data_arriving();
         let members = lock(self.cluster.members());
         if let Some(reason) = members.identity_mismatch_reason() {
-            return Some(reason);
+            return Some(Reason::other(reason));
         }
 
         if self.is_catching_up() {
-            let mut reason = String::from("starting: catching up with the other nodes");
+            let symptom = "starting: catching up with the other nodes";
             if self.is_needed() && !is_data_arriving {
                 // A bootstrap waits for offline members too, so it may need an operator's help.
-                reason += ". If this persists, run PEERS on this node and on the others to see \
-                           why. If a member is gone for good, remove it with PEER FORGET";
+                let advice = "If this persists, run PEERS on this node and on the others to see \
+                              why. If a member is gone for good, remove it with PEER FORGET";
+                return Some(Reason::new(Cause::Unknown, symptom).with_advice(advice));
             }
-            return Some(reason);
+            return Some(Reason::other(symptom));
         }
 
         if self.is_needed() && may_discover_data(&members, self.cluster.host().uptime_ms()) {
             if !members.is_alone() {
-                return Some("starting: waiting for a peer with data to respond".into());
+                return Some(Reason::other("starting: waiting for a peer with data to respond"));
             }
             // An empty data directory may have replaced that of a member. An in-memory node starts
             // empty every time, so it does not delay readiness for this.
             if members.identity.is_durable {
                 let reason = "starting: this node has no data yet and knows no other node; waiting \
                               briefly in case an existing cluster connects to it";
-                return Some(reason.into());
+                return Some(Reason::other(reason));
             }
         }
 

@@ -36,9 +36,9 @@ use std::time::{Duration, Instant};
 use super::bootstrap::Bootstrap;
 use super::write_gate::WriteGate;
 use crate::base::error::{Code, Error, Result};
+use crate::base::reason::Cause;
 use crate::base::types::RunId;
 use crate::command::operation::Mutation;
-use crate::replication::clock_skew::is_clock_skew_refusal;
 use crate::replication::cluster::Cluster;
 use crate::store::KeyValueStore;
 
@@ -81,7 +81,8 @@ impl ReadGate {
         let is_fenced = self.write_gate.refusal_reason().is_some();
 
         let links = self.cluster.links();
-        let is_too_far_ahead = links.values().any(|link| is_clock_skew_refusal(&link.peer.state()));
+        let is_too_far_ahead =
+            links.values().any(|link| link.peer.state().is_refused_for(Cause::ClockSkew));
         is_fenced || is_too_far_ahead
     }
 

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{OWN, START_MS, TestNode, durable_hello_from, hello_from};
-use crate::base::error::{Code, Refusal};
+use crate::base::error::Code;
 use crate::base::locks::lock;
+use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::command::operation::Operation;
 use crate::peers::link::inbound::InboundPeer;
@@ -150,7 +151,7 @@ fn a_suspected_duplicate_still_waits_for_an_initial_sync() {
     node.receive_hello(&durable_hello_from(4));
 
     // Node 4 suspects that this node's id is a duplicate.
-    let refusal = Refusal { code: Code::ClusterDown, message: "possible duplicate".into() };
+    let refusal = Reason::new(Cause::DuplicateCheck, "possible duplicate");
     node.link_to(4).peer.set_state(PeerState::Refused(refusal));
     assert!(node.is_fenced());
     assert!(!node.manager.bootstrap.is_catching_up());
@@ -175,7 +176,7 @@ fn a_drain_does_not_give_up_on_a_peer_that_has_just_reconnected() {
     // Node 3 had the write, but was restarted and has lost it.
     let link = node.link_to(3);
     link.edit_status(|status| status.replied_offset = node.manager.cluster.changes().end_offset());
-    let refusal = Refusal { code: Code::General, message: "not the expected node".into() };
+    let refusal = Reason::other("not the expected node");
     link.peer.set_state(PeerState::Refused(refusal));
     link.peer.set_connected(&hello_from(3));
 

@@ -3,10 +3,10 @@
 
 use super::durable_node::{DurableNode, PEER};
 use super::{OWN, durable_hello_from};
-use crate::base::error::{Code, Refusal};
 use crate::config::FsyncPolicy;
 use crate::durability::tests::disk_model::Faults;
 use crate::peers::handshake::verdict::{Verdict, verdict_error};
+use crate::peers::link::failure::LinkError;
 use crate::peers::link::status::{FULL_DISK, PeerState};
 use crate::peers::messages::hello::{Hello, HelloRecipient, mode_mismatch_error};
 use crate::peers::messages::requests::peer_error;
@@ -19,7 +19,7 @@ const TROUBLES: [(&str, Trouble); 6] = [
     ("removed", remove),
     ("stale copy", |node| node.replication.manager.write_gate.mark_stale_copy()),
     ("duplicate id", suspect_duplicate),
-    ("future timestamps, noticed here", |node| refuse(node, clock_skew_error(0).refusal())),
+    ("future timestamps, noticed here", |node| refuse(node, clock_skew_error(0).into())),
     ("future timestamps, noticed by the peer", receive_clock_skew_error),
     ("failed disk", fill_disk),
 ];
@@ -31,15 +31,17 @@ fn remove(node: &DurableNode) {
 }
 
 fn suspect_duplicate(node: &DurableNode) {
-    refuse(node, Refusal { code: Code::ClusterDown, message: "possible duplicate".into() });
+    let own = durable_hello_from(OWN.node_id);
+    refuse(node, verdict_error(Verdict::SelfIsDuplicate, &own, &durable_hello_from(PEER)));
 }
 
 fn receive_clock_skew_error(node: &DurableNode) {
-    refuse(node, peer_error(&format!("ERR {}", clock_skew_error(0))).refusal());
+    refuse(node, peer_error(&format!("ERR {}", clock_skew_error(0))).into());
 }
 
-fn refuse(node: &DurableNode, refusal: Refusal) {
-    node.replication.link_to(PEER).peer.set_state(PeerState::Refused(refusal));
+fn refuse(node: &DurableNode, error: LinkError) {
+    let LinkError::Refused(reason) = error else { panic!("{error} is not a refusal") };
+    node.replication.link_to(PEER).peer.set_state(PeerState::Refused(reason));
 }
 
 pub(super) fn fill_disk(node: &DurableNode) {
@@ -79,21 +81,21 @@ fn a_refusal_that_recommends_no_export_holds_a_stale_reader_back() {
     let stranger = Hello { cluster: "other".into(), ..durable_hello_from(9) };
     let errors = [
         verdict_error(Verdict::NameMismatch, &stranger, &durable_hello_from(OWN.node_id)),
-        mode_mismatch_error(),
-        peer_error("NOAUTH Authentication required."),
-        peer_error("ERR unknown command 'PEER'"),
-        peer_error("ERR partitioned"),
-        peer_error(FULL_DISK),
+        mode_mismatch_error().into(),
+        peer_error("NOAUTH Authentication required.").into(),
+        peer_error("ERR unknown command 'PEER'").into(),
+        peer_error("ERR partitioned").into(),
+        peer_error(FULL_DISK).into(),
     ];
 
-    for refusal in errors.map(|error| error.refusal()) {
+    for refusal in errors {
         let node = DurableNode::new(FsyncPolicy::Always);
         drop(node.connect_peer());
         refuse(&node, refusal.clone());
 
-        let error = node.serve_stale_reader("GET missing").expect_err(&refusal.message);
+        let error = node.serve_stale_reader("GET missing").expect_err(&refusal.to_string());
 
-        assert!(error.to_string().contains("catching up"), "{}: {error}", refusal.message);
+        assert!(error.to_string().contains("catching up"), "{refusal}: {error}");
     }
 }
 

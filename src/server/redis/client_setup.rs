@@ -118,10 +118,7 @@ impl Dispatcher<'_> {
 
         let protocol_version = if format == ReplyFormat::Resp3 { 3 } else { 2 };
         // Redis says "slave" in `INFO` and `ROLE`, but "replica" here.
-        let role = match self.node.status().role {
-            "slave" => "replica",
-            role => role,
-        };
+        let role = if self.node.status().is_master() { "master" } else { "replica" };
         Ok(map([
             ("server", "kvstore".into()),
             ("version", REDIS_VERSION.into()),

@@ -152,7 +152,7 @@ impl Dispatcher<'_> {
         let mut other_nodes = all_nodes.filter(|other| other.id != self.node.node_id);
         let status = self.node.status();
 
-        if status.role == "master" {
+        if status.is_master() {
             let mut replicas = Vec::new();
             for other in other_nodes {
                 let fields = [other.host.clone(), other.port.to_string(), "0".to_string()];
@@ -202,7 +202,7 @@ fn cluster_topology(node: &Node, session: &ClientSession) -> Vec<ClusterShard> {
 /// one that is not a voter in Raft mode.
 fn peer_as_node(peer: &PeerStatus) -> Option<ClusterNode> {
     if let Some(raft) = &peer.raft
-        && !matches!(raft.role, "leader" | "voter")
+        && !raft.can_vote()
     {
         return None;
     }

@@ -211,7 +211,7 @@ fn reason_to_wait(reports: [Result<SurveyReport, String>; 2]) -> String {
         panic!("a cluster was created");
     };
     assert!(founding.roster.is_empty(), "the survey counts as complete: {reason}");
-    reason
+    reason.to_string()
 }
 
 #[test]

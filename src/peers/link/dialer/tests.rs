@@ -1,5 +1,7 @@
 //! Tests of the dialer, in which the test plays the driver.
 
+use std::io::ErrorKind;
+
 use super::*;
 use crate::base::clock;
 use crate::peers::handshake::verdict::{Verdict, verdict_error};
@@ -263,7 +265,7 @@ fn the_warning_about_a_copy_waits_until_a_restart_is_ruled_out() {
         link.now_ms = now_ms;
         link.connect();
         link.dialer
-            .on_disconnect(now_ms, verdict_error(Verdict::SelfIsDuplicate, &own, &peer_hello()));
+            .handle_failure(now_ms, verdict_error(Verdict::SelfIsDuplicate, &own, &peer_hello()));
 
         assert_eq!(link.dialer.duplicate_warning == DuplicateWarning::Logged, is_logged);
     }

@@ -1,0 +1,81 @@
+//! Why a link's attempt or connection has failed.
+//!
+//! Node B refuses A's records, because A's clock was a year ahead. A has to react to that refusal,
+//! but an error reply has no code for it: only text crosses the wire. So the text is turned into a
+//! [`Cause`] here, as it enters the link, and later decisions use the cause.
+//!
+//! The phrases below are part of the protocol, because nodes of earlier releases send them.
+
+use std::fmt;
+use std::io::ErrorKind;
+
+use crate::base::error::Error;
+use crate::base::reason::{Cause, Reason};
+
+/// A part of the refusal of timestamps that are too far in the future.
+pub(crate) const CLOCK_SKEW_REFUSAL: &str =
+    "replication rejected: some writes have timestamps as late as";
+
+/// An error that makes a link close its connection, and dial again.
+#[derive(Clone, Debug)]
+pub enum LinkError {
+    /// One of the two nodes refuses the other. That can make this node unready, because it may be
+    /// the one that is misconfigured.
+    Refused(Reason),
+    /// The node that the link wants is not there, or has a failure of its own. That says nothing
+    /// about this node's health.
+    Unreachable(Reason),
+}
+
+impl LinkError {
+    pub(crate) fn reason(&self) -> &Reason {
+        match self {
+            LinkError::Refused(reason) | LinkError::Unreachable(reason) => reason,
+        }
+    }
+}
+
+impl From<Error> for LinkError {
+    fn from(error: Error) -> Self {
+        let reason = Reason::new(find_cause(&error), error.to_string());
+        match error {
+            Error::Refused(_) => LinkError::Refused(reason),
+            _ => LinkError::Unreachable(reason),
+        }
+    }
+}
+
+impl fmt::Display for LinkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.reason().fmt(f)
+    }
+}
+
+fn find_cause(error: &Error) -> Cause {
+    match error {
+        Error::Refused(refusal) if refusal.message.contains(CLOCK_SKEW_REFUSAL) => Cause::ClockSkew,
+        Error::Io(error) if error.kind() == ErrorKind::TimedOut => Cause::Timeout,
+        _ => Cause::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::messages::requests::peer_error;
+
+    #[test]
+    fn the_refusals_of_released_nodes_are_recognized() {
+        let replies = [
+            ("replication rejected: some writes have timestamps as late as Fri", Cause::ClockSkew),
+            ("the peer was partitioned or removed", Cause::Other),
+        ];
+
+        for (reply, cause) in replies {
+            let error = LinkError::from(peer_error(reply));
+
+            assert_eq!(error.reason().cause(), cause, "{reply}");
+            assert_eq!(error.to_string(), reply);
+        }
+    }
+}
