@@ -18,6 +18,8 @@
 //!
 //! - Each failure moves on to the peer's next address. After a live connection, the same address is
 //!   tried again first.
+//! - A failure at a *guess*, an address that is not among the member's, is not reported. It
+//!   says nothing about the member, and would hide what is wrong at the member's own address.
 //! - The delay doubles with each failure, and up to half of it is random, so that nodes do not
 //!   retry in step (exponential backoff with jitter).
 //! - The delay is reset only after a connection that completed the handshake and lasted a second. A
@@ -288,6 +290,29 @@ impl<P: LinkProtocol> Dialer<P> {
             self.backoff_ms = BACKOFF_MIN_MS;
         }
 
+        match self.address_behind_guess() {
+            Some(address) if !had_handshake => self.peer.info().address = address,
+            _ => self.publish_failure(now_ms, error),
+        }
+
+        // A peer that hangs up right after the handshake has in effect refused, too.
+        let has_hung_up = had_handshake && !has_lasted;
+        if is_refusal || has_hung_up { Retry::AfterFullDelay } else { Retry::OnWake }
+    }
+
+    /// Returns the member's preferred address, if the link has dialed a guess instead.
+    fn address_behind_guess(&self) -> Option<String> {
+        let dialed = self.peer.address();
+        let members = lock(self.handler.member_list());
+        let member = members.by_link.get(&self.peer.link_id)?;
+
+        match member {
+            Member::Node(node) if !member.is_at(&dialed) => Some(node.preferred_address().into()),
+            _ => None,
+        }
+    }
+
+    fn publish_failure(&mut self, now_ms: u64, error: LinkError) {
         self.peer.set_state(match error {
             LinkError::Refused(reason) => PeerState::Refused(reason),
             LinkError::Unreachable(reason) => {
@@ -295,10 +320,6 @@ impl<P: LinkProtocol> Dialer<P> {
             }
         });
         self.update_duplicate_warning(now_ms);
-
-        // A peer that hangs up right after the handshake has in effect refused, too.
-        let has_hung_up = had_handshake && !has_lasted;
-        if is_refusal || has_hung_up { Retry::AfterFullDelay } else { Retry::OnWake }
     }
 
     /// Warns once if the peer has suspected this node of being a copy for too long.

@@ -191,7 +191,7 @@ pub struct PeerHandle {
 
 /// What a link knows about its current or last connection.
 pub(in crate::peers) struct ConnectionInfo {
-    /// The address that the link dialed last.
+    /// The address that the link dialed last. After a failed guess, the peer's preferred address.
     pub(in crate::peers) address: String,
     /// Whether that address is a name that resolves to several machines.
     pub(in crate::peers) is_service: bool,
@@ -396,6 +396,9 @@ impl PeerHandle {
             // Nodes start in any order, so a peer that is not up yet is no cause for a warning.
             PeerState::Connecting(Some(reason)) if is_first_attempt => {
                 info!("peer {address} is not reachable yet; retrying: {reason}{suppressed}")
+            }
+            PeerState::Connecting(Some(reason)) if self.connected_id().is_none() => {
+                warn!("cannot connect to peer {address}: {reason}{suppressed}")
             }
             PeerState::Connecting(Some(reason)) => {
                 warn!("lost the connection to peer {address}: {reason}{suppressed}")

@@ -270,3 +270,22 @@ fn the_warning_about_a_copy_waits_until_a_restart_is_ruled_out() {
         assert_eq!(link.dialer.duplicate_warning == DuplicateWarning::Logged, is_logged);
     }
 }
+
+/// A guess may lead anywhere, even to this node under another name.
+#[test]
+fn a_failed_guess_is_not_reported_as_the_state_of_the_member() {
+    let mut link = Harness::new();
+    link.connect();
+    link.handshake();
+    link.fail_and_wait();
+
+    assert_eq!(link.connect(), "a:1");
+    link.dialer.on_disconnect(link.now_ms, Error::refused("wrong password"));
+    link.now_ms += link.delay_ms();
+
+    assert_eq!(link.connect(), "b:1");
+    link.fail_and_wait();
+
+    assert_eq!(link.dialer.peer.state(), PeerState::refused("wrong password"));
+    assert_eq!(link.dialer.peer.address(), "a:1");
+}
