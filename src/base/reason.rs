@@ -20,6 +20,8 @@ pub enum Cause {
     Unknown,
     /// An address has not responded in time.
     Timeout,
+    /// The peer is running, but has cut this node off with `PARTITION`.
+    PartitionedByPeer,
     /// Another node responds at a member's address.
     MemberReplaced,
     /// Another running process has this node's id.

@@ -28,6 +28,7 @@ use crate::base::thread_group::ThreadGroup;
 use crate::config::Configuration;
 use crate::consensus::links::Links;
 use crate::peers::identity::Incarnation;
+use crate::peers::link::failure::PARTITION_REFUSAL;
 
 /// The pause between the surveys of a node without a cluster. Founding takes about two surveys.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(150);
@@ -168,7 +169,7 @@ impl Surveyor {
             let Ok(SurveyReport { incarnation, address, .. }) = &answer.report else { continue };
 
             if member_list.is_partitioned(Some(incarnation.node_id), address) {
-                answer.report = Err("partitioned".into());
+                answer.report = Err(PARTITION_REFUSAL.into());
             } else if *address != own.address && !member_list.dial_policy.allow(address) {
                 answer.report = Err(dial_forbidden_error(address).to_string());
             }
@@ -185,7 +186,7 @@ impl Surveyor {
         if lock(self.links.member_list())
             .is_partitioned(Some(asker.incarnation.node_id), &asker.address)
         {
-            return Err(Error::refused("partitioned"));
+            return Err(Error::refused(PARTITION_REFUSAL));
         }
         if asker.cluster != own.cluster {
             return Err(Error::refused(format!(

@@ -21,9 +21,6 @@ use crate::consensus::links::Links;
 use crate::raft::Replica;
 use crate::raft::membership_change::LOST_MAJORITY_ADVICE;
 
-/// Replaces advice about the network while fault injection on this node explains the symptom.
-const PARTITION_ADVICE: &str = "This node is simulating a partition; run HEAL on it";
-
 /// The kind of request that is refused, which decides how the error message ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RefusedRequest {
@@ -120,10 +117,11 @@ impl Refusals {
         // Collect these first: their locks must not be taken while the replica is locked.
         let connected = self.links.connected_ids();
         let own_address = self.links.advertised_address();
-        let has_partition = self.links.has_partition();
+        let partition_advice = self.partition_advice();
 
-        self.driver
-            .inspect_replica(|replica| diagnose(replica, &connected, &own_address, has_partition))
+        self.driver.inspect_replica(|replica| {
+            diagnose(replica, &connected, &own_address, partition_advice)
+        })
     }
 
     /// Adds the way out to `reason`, if this node has lost its majority. The errors for reads and
@@ -133,9 +131,22 @@ impl Refusals {
             return reason;
         }
 
-        let advice =
-            if self.links.has_partition() { PARTITION_ADVICE } else { LOST_MAJORITY_ADVICE };
+        let advice = self.partition_advice().unwrap_or_else(|| LOST_MAJORITY_ADVICE.into());
         Reason::other(reason.symptom()).with_advice(advice)
+    }
+
+    /// Returns the advice for a node that fault injection has cut off. The network is fine then,
+    /// and `--force-new-cluster` would create a second cluster beside a healthy one.
+    fn partition_advice(&self) -> Option<String> {
+        if self.links.has_partition() {
+            return Some("This node is simulating a partition; run HEAL on it".into());
+        }
+
+        let peers = self.links.partitioning_peers();
+        if peers.is_empty() {
+            return None;
+        }
+        Some(format!("This node was cut off with PARTITION; run HEAL on {}", peers.join(" and ")))
     }
 
     /// Whether this node is a working member that follows no leader, and reaches too few voters.
@@ -163,7 +174,7 @@ fn diagnose(
     replica: &Replica,
     connected: &BTreeSet<NodeId>,
     own_address: &str,
-    has_partition: bool,
+    partition_advice: Option<String>,
 ) -> Reason {
     let members = replica.members();
 
@@ -233,8 +244,8 @@ fn diagnose(
 
     let symptom = "no leader: an election may be in progress";
     let retry = "retry shortly, or use another node";
-    if has_partition {
-        return Reason::other(symptom).with_advice(format!("{retry}. {PARTITION_ADVICE}"));
+    if let Some(heal) = partition_advice {
+        return Reason::other(symptom).with_advice(format!("{retry}. {heal}"));
     }
     Reason::new(Cause::Unknown, symptom).with_advice(format!(
         "{retry}. If this persists, check that this node can reach the leader, and that the leader \

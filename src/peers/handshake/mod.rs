@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::handshake::handler::PeerHandler;
 use super::handshake::verdict::{Verdict, classify_peer, verdict_error};
-use super::link::failure::LinkError;
+use super::link::failure::{LinkError, PARTITION_REFUSAL};
 use super::link::inbound::{InboundPeer, Socket};
 use super::link::status::PeerHandle;
 use super::messages::hello::{Hello, HelloRecipient};
@@ -87,7 +87,7 @@ pub fn accept_hello(
 fn build_hello_reply(handler: &Arc<dyn PeerHandler>, dialer: &Hello) -> Result<Hello> {
     let own = handler.local_hello()?;
     if lock(handler.member_list()).is_partitioned(Some(dialer.node_id), &dialer.address) {
-        return Err(Error::refused("partitioned"));
+        return Err(Error::refused(PARTITION_REFUSAL));
     }
 
     let verdict = classify_peer(&**handler, &own, dialer);

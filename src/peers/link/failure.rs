@@ -16,6 +16,9 @@ use crate::base::reason::{Cause, Reason};
 pub(crate) const CLOCK_SKEW_REFUSAL: &str =
     "replication rejected: some writes have timestamps as late as";
 
+/// The whole reply to a node that has been cut off with `PARTITION`.
+pub(crate) const PARTITION_REFUSAL: &str = "partitioned";
+
 /// An error that makes a link close its connection, and dial again.
 #[derive(Clone, Debug)]
 pub enum LinkError {
@@ -54,6 +57,7 @@ impl fmt::Display for LinkError {
 fn find_cause(error: &Error) -> Cause {
     match error {
         Error::Refused(refusal) if refusal.message.contains(CLOCK_SKEW_REFUSAL) => Cause::ClockSkew,
+        Error::Refused(refusal) if refusal.message == PARTITION_REFUSAL => Cause::PartitionedByPeer,
         Error::Io(error) if error.kind() == ErrorKind::TimedOut => Cause::Timeout,
         _ => Cause::Other,
     }
@@ -68,6 +72,7 @@ mod tests {
     fn the_refusals_of_released_nodes_are_recognized() {
         let replies = [
             ("replication rejected: some writes have timestamps as late as Fri", Cause::ClockSkew),
+            ("partitioned", Cause::PartitionedByPeer),
             ("the peer was partitioned or removed", Cause::Other),
         ];
 

@@ -214,3 +214,22 @@ fn a_node_that_has_cut_its_own_links_advises_healing_them() {
     http::check(cluster[follower].port, "POST /links/*/silence -> 204");
     assert_has(readiness(&cluster[follower]), "run HEAL");
 }
+
+/// A peer that replies that it has cut this node off is evidently not gone for good.
+#[test]
+fn a_node_that_its_peer_has_cut_off_advises_healing_that_peer() {
+    let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS, FAULT_INJECTION]);
+    let advice = format!(
+        "2 are needed. This node was cut off with PARTITION; run HEAL on {}",
+        cluster[0].address()
+    );
+
+    assert_ok(&cluster[0], "PARTITION *");
+
+    let reason = wait_until_not_ready(&cluster[1], &advice);
+    assert_lacks_message(&reason, "src/raft", "--force-new-cluster");
+
+    // Once the peer no longer replies, it may be gone after all.
+    cluster[0].kill();
+    wait_until_not_ready(&cluster[1], "--force-new-cluster");
+}
