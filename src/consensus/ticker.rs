@@ -20,6 +20,7 @@ use super::report::unavailable::Refusals;
 use super::{member_changes, wal_format};
 use crate::base::types::{Index, LogPosition, NodeId};
 use crate::config::FsyncPolicy;
+use crate::durability::stall::SAMPLE_GAP_MAX;
 use crate::peers::identity::LinkId;
 use crate::peers::link::status::PeerHandle;
 use crate::raft::Replica;
@@ -45,11 +46,13 @@ pub(super) struct Ticker {
     lost_majority_warning: LostMajorityWarning,
 }
 
-/// The last time at which the disk was seen to be idle or making progress.
+/// What the last tick has seen of the disk.
 #[derive(Debug, Default)]
 struct DiskProgress {
     durable_position: LogPosition,
-    at_ms: u64,
+    sampled_at_ms: u64,
+    /// How long records have waited without any progress, while this process was running.
+    waited: Duration,
 }
 
 /// What the thread `raft` learns from one tick of the replica.
@@ -168,10 +171,17 @@ impl Ticker {
         let now_ms = self.driver.now_ms();
 
         let is_idle = self.driver.wal().end() <= durable_position;
-        if is_idle || durable_position > self.disk_progress.durable_position {
-            self.disk_progress = DiskProgress { durable_position, at_ms: now_ms };
-        }
-        now_ms.saturating_sub(self.disk_progress.at_ms) > DISK_STALL_TIMEOUT_MS
+        let previous = &self.disk_progress;
+        let waited = if is_idle || durable_position > previous.durable_position {
+            Duration::ZERO
+        } else {
+            // A process that was paused has given its disk no chance to make progress.
+            let gap = Duration::from_millis(now_ms.saturating_sub(previous.sampled_at_ms));
+            previous.waited + gap.min(SAMPLE_GAP_MAX)
+        };
+
+        self.disk_progress = DiskProgress { durable_position, sampled_at_ms: now_ms, waited };
+        waited > Duration::from_millis(DISK_STALL_TIMEOUT_MS)
     }
 }
 

@@ -9,6 +9,10 @@
 //! `disk-watch` thread samples those counters. If an operation is in flight and none has finished
 //! for [`STALL_THRESHOLD`], the disk is *stalled*, and the node is not ready.
 //!
+//! The whole process can stand still too, after `SIGSTOP` or in a suspended virtual machine. When
+//! it resumes, an operation may have been in flight for minutes on a healthy disk. So a wait is
+//! added up from sample to sample, and a long gap between two samples counts for little.
+//!
 //! # What is left out
 //!
 //! An idle node does not probe its disk, so it notices a stall only after its next write. Writing a
@@ -30,6 +34,10 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 /// How often the counters are sampled. A stall is reported up to this much later than the
 /// threshold.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The most that the gap between two samples adds to a wait. A longer gap means that the sampling
+/// thread was not running, and the thread that uses the disk may not have been either.
+pub(crate) const SAMPLE_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The disk operations of a log.
 ///
@@ -93,7 +101,9 @@ pub(super) struct OperationCounter {
 /// A period in which an operation was in flight at every sample, and none has finished.
 #[derive(Clone, Copy, Debug)]
 struct ObservedWait {
-    since: Instant,
+    /// The length of the period, without the pauses of the process.
+    duration: Duration,
+    sampled_at: Instant,
     /// The number of finished operations throughout the period.
     finished: u64,
 }
@@ -118,10 +128,15 @@ impl OperationCounter {
             return Duration::ZERO;
         }
 
-        match *wait {
-            Some(wait) if wait.finished == finished => now.saturating_duration_since(wait.since),
+        match &mut *wait {
+            Some(wait) if wait.finished == finished => {
+                let gap = now.saturating_duration_since(wait.sampled_at);
+                wait.sampled_at += gap;
+                wait.duration += gap.min(SAMPLE_GAP_MAX);
+                wait.duration
+            }
             _ => {
-                *wait = Some(ObservedWait { since: now, finished });
+                *wait = Some(ObservedWait { duration: Duration::ZERO, sampled_at: now, finished });
                 Duration::ZERO
             }
         }

@@ -1,5 +1,6 @@
 //! A disk that hangs instead of failing.
 
+use std::cell::Cell;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -8,32 +9,35 @@ use crate::base::locks::poll;
 
 const LONG_WAIT: Duration = Duration::from_secs(60);
 
-/// Returns whether the log would report a stall if nothing happened for a long time.
-fn would_report_stall(log: &WriteAheadLog) -> bool {
-    let now = Instant::now();
-    log.stalls.stall_duration_at(now);
-    log.stalls.stall_duration_at(now + LONG_WAIT).is_some()
+/// Returns whether the log would report a stall if nothing happened for a long time on `clock`.
+fn would_report_stall(log: &WriteAheadLog, clock: &Cell<Instant>) -> bool {
+    for _ in 0..LONG_WAIT.as_secs() {
+        log.stalls.stall_duration_at(clock.get());
+        clock.set(clock.get() + Duration::from_secs(1));
+    }
+    log.stalls.stall_duration_at(clock.get()).is_some()
 }
 
 /// Runs `operation` on a log with one unwritten record, while the disk hangs. Asserts that the log
 /// reports a stall, and that the report ends when the disk responds.
 #[track_caller]
 fn assert_stall_is_reported(faults: Faults, operation: impl FnOnce(&WriteAheadLog) + Send) {
+    let clock = Cell::new(Instant::now());
     let disk = ModelDisk::default();
     let (store, log) = open(&disk, &configuration(FsyncPolicy::Everysec)).unwrap();
     put(&store, &log, 1, "key", 1);
-    assert!(!would_report_stall(&log), "an idle log is not stalled");
+    assert!(!would_report_stall(&log, &clock), "an idle log is not stalled");
 
     disk.set_faults(faults);
     let was_reported = thread::scope(|scope| {
         scope.spawn(|| operation(&log));
-        let was_reported = poll(LONG_WAIT, || would_report_stall(&log), |stalled| *stalled);
+        let was_reported = poll(LONG_WAIT, || would_report_stall(&log, &clock), |stalled| *stalled);
         disk.set_faults(Faults::default());
         was_reported
     });
 
     assert!(was_reported);
-    assert!(!would_report_stall(&log), "the disk has responded");
+    assert!(!would_report_stall(&log, &clock), "the disk has responded");
 }
 
 /// Runs `act` while the log reports an fsync that has been hanging for ten seconds. Other fsyncs
@@ -83,8 +87,21 @@ fn a_busy_disk_that_makes_progress_is_not_stalled() {
     let start = Instant::now();
 
     // Each sample finds a write in flight, but never the same one.
-    for sample in 0..3 {
-        let now = start + LONG_WAIT * sample;
+    for secs in 0..LONG_WAIT.as_secs() {
+        let now = start + Duration::from_secs(secs);
         assert_eq!(log.stalls.writes.watch(|| log.stalls.stall_duration_at(now)), None);
     }
+}
+
+#[test]
+fn a_pause_of_the_process_during_an_fsync_is_not_a_stall() {
+    let (_store, log) = open(&ModelDisk::default(), &configuration(FsyncPolicy::Always)).unwrap();
+    let paused_at = Instant::now();
+
+    let stall = log.stalls.fsyncs.watch(|| {
+        log.stalls.stall_duration_at(paused_at);
+        log.stalls.stall_duration_at(paused_at + LONG_WAIT)
+    });
+
+    assert_eq!(stall, None);
 }
