@@ -6,6 +6,7 @@
 //! Monitoring matters most when something is wrong. No statistic therefore waits for the
 //! write-ahead log, not even the number of keys, and these endpoints respond while the disk hangs.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::UNIX_EPOCH;
@@ -213,10 +214,9 @@ fn count_below(buckets: &[(u64, u64)], limit_ns: u64) -> u64 {
 
 /// Writes the metrics that have one line per peer, labelled with the peer's address.
 fn write_peer_metrics(output: &mut String, node: &Node) {
-    // Use one peer per address, because Prometheus rejects two lines with the same labels.
-    let peers = node.peers_by_address();
+    let peers = label_peers(node.peers());
     let statistics_by_peer: Vec<Vec<Statistic>> =
-        peers.iter().map(PeerStatus::statistics).collect();
+        peers.values().map(PeerStatus::statistics).collect();
 
     // Every peer has the same statistics in the same order. Take their names from a blank peer, so
     // that the metrics are described even if there are no peers.
@@ -226,12 +226,33 @@ fn write_peer_metrics(output: &mut String, node: &Node) {
         }
 
         let mut lines = Vec::new();
-        for (peer, statistics) in peers.iter().zip(&statistics_by_peer) {
-            let labels = format!("{{peer={}}}", json::string(&peer.address));
+        for (labels, statistics) in peers.keys().zip(&statistics_by_peer) {
             lines.push(MetricLine::new(labels, &statistics[index].value));
         }
         write_metric_family(output, &format!("kvstore_{metric}"), &lines);
     }
+}
+
+/// Gives each peer its own labels, because Prometheus rejects two lines with the same ones.
+///
+/// A member that has lost its disk shares its address with its replacement. It must not be left
+/// out, because it holds back tombstones or counts as a voter until it is removed.
+fn label_peers(mut peers: Vec<PeerStatus>) -> BTreeMap<String, PeerStatus> {
+    // The plain address goes to the live peer. `false` sorts first.
+    peers.sort_by_key(|peer| !peer.is_live());
+
+    let mut by_labels = BTreeMap::new();
+    for peer in peers {
+        let address = json::string(&peer.address);
+        let mut labels = format!("{{peer={address}}}");
+        if by_labels.contains_key(&labels) {
+            // A seed without an id is no member, so nothing waits for it.
+            let Some(id) = peer.id else { continue };
+            labels = format!("{{peer={address},id=\"{id:016x}\"}}");
+        }
+        by_labels.insert(labels, peer);
+    }
+    by_labels
 }
 
 /// Writes a metric's description and type, and then all of its lines. The type follows from the

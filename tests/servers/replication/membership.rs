@@ -7,10 +7,10 @@
 use crate::common::{
     FAULT_INJECTION, NIL, Node, RawConnection, WAIT_TIMEOUT, assert_has, assert_like, assert_ok,
     binary, command_from, encode_pipeline, folder_with_scripts, free_port, have, http, in_threads,
-    peer_row, query, readiness, replication_number, require, run, skip, start_in_memory,
-    start_in_process, start_linked, start_slow_proxy, temp_file_with, wait_for_peer_row,
-    wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value, wait_until,
-    wait_until_linked, wait_until_not_ready, wait_until_ready,
+    peer_row, query, readiness, replication_field, replication_number, require, run, skip,
+    start_in_memory, start_in_process, start_linked, start_slow_proxy, temp_file_with,
+    wait_for_peer_row, wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value,
+    wait_until, wait_until_linked, wait_until_not_ready, wait_until_ready,
 };
 
 /// B and C dial A at once. If A told each of them only about the members that it had before, and
@@ -200,16 +200,23 @@ fn a_node_stays_ready_when_a_foreign_one_gets_the_address_of_its_peer() {
 }
 
 /// B loses its data directory, so A knows two node ids at one address. The metrics are labelled by
-/// address, and Prometheus's format does not allow a series to appear twice.
+/// address, and Prometheus's format does not allow a series to appear twice. But the old id is
+/// still a member, and an alert has to fire until it is removed.
 #[test]
-fn metrics_have_each_series_once_after_a_node_was_replaced() {
+fn metrics_show_a_replaced_member_beside_its_replacement() {
     let [a, mut b] = start_linked([Node::memory(), Node::disk()]);
+    let old_id = replication_field(&b, "node_id");
 
     b.restart_empty();
     wait_until("A lists both ids", || query(&a, "PEERS").lines().count() == 2);
 
     let b_is_up = format!("_up{{peer=\"{}\"}} 1", b.address());
     let metrics = wait_for_text(&b_is_up, || http::get(&a, "/metrics").text());
+    assert_has(&metrics, &format!("_up{{peer=\"{}\",id=\"{old_id}\"}} 0", b.address()));
+    assert_eq!(metrics.matches("replication_up{peer").count(), 2, "{metrics}");
+
+    assert_ok(&a, &format!("PEER FORGET {old_id}"));
+    let metrics = http::get(&a, "/metrics").text();
     assert_eq!(metrics.matches("replication_up{peer").count(), 1, "{metrics}");
 }
 
