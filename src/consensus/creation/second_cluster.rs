@@ -16,6 +16,10 @@
 //! `--peer`. After a warning in a handshake, a creator that keeps serving is not ready, and admits
 //! no new member.
 //!
+//! If B then returns without its data, the warning stays. B may only have lost its disk too, while
+//! C, D and E carry on out of A's reach, and admitting B would make A's cluster look healthy. But
+//! A may now have the only data, so it no longer advises wiping itself and joining B.
+//!
 //! This is best effort. If no warning arrives in time, A elects itself and accepts writes. Only
 //! `--bootstrap-expect` rules that out.
 
@@ -23,6 +27,7 @@ use std::sync::{Arc, Mutex};
 
 use super::survey::SurveyReport;
 use crate::base::locks::lock;
+use crate::base::reason::Reason;
 use crate::consensus::driver::Driver;
 use crate::consensus::state_machine::records::changes;
 use crate::peers::handshake::verdict::data_loss_reason;
@@ -35,12 +40,20 @@ use crate::store::KeyValueStore;
 pub(crate) struct SecondClusterGuard {
     driver: Arc<Driver>,
     store: Arc<KeyValueStore>,
-    /// The address of the last node of another cluster that expected a different node here.
+    /// The last node of another cluster whose warning this node has heeded.
     ///
     /// Eventual mode keeps this in the member list, which ignores a warning from any node that it
     /// lists. Here, that list also has seeds that were empty when they answered, and such a node
     /// may have joined the real cluster since.
-    warned_by: Mutex<Option<String>>,
+    warned_by: Mutex<Option<Witness>>,
+}
+
+/// A node that has told this one of another cluster.
+#[derive(Clone)]
+struct Witness {
+    address: String,
+    /// Whether a node without a cluster has dialed from that address since.
+    is_wiped: bool,
 }
 
 impl SecondClusterGuard {
@@ -75,7 +88,7 @@ impl SecondClusterGuard {
             return;
         }
 
-        *lock(&self.warned_by) = Some(peer.address.clone());
+        self.record_warning(&peer.address);
 
         // A node that has had data, or has other members, keeps serving.
         if self.is_alone_and_unused() {
@@ -86,24 +99,54 @@ impl SecondClusterGuard {
     /// Handles a `Hello` from a member. If the warning came from its address, the operator has
     /// moved that machine into this cluster, and the warning no longer applies.
     pub(crate) fn handle_member(&self, member: &Hello) {
-        lock(&self.warned_by).take_if(|address| *address == member.address);
+        lock(&self.warned_by).take_if(|witness| witness.address == member.address);
+    }
+
+    /// Handles a `Hello` from a node that has no cluster.
+    pub(crate) fn handle_empty_node(&self, peer: &Hello) {
+        if let Some(witness) = &mut *lock(&self.warned_by)
+            && witness.address == peer.address
+        {
+            witness.is_wiped = true;
+        }
     }
 
     /// Handles the survey of a member of another cluster.
     pub(super) fn handle_survey_of_other_cluster(&self, asker: &SurveyReport) {
         if self.may_be_second_cluster() {
+            self.record_warning(&asker.address);
             self.driver.stop_serving(data_loss_reason(&asker.address));
         }
     }
 
     /// Returns a warning if this node has created its own cluster, and a node of another cluster
     /// expected a different node at this address.
-    pub(crate) fn identity_mismatch_reason(&self) -> Option<String> {
-        lock(&self.warned_by).as_deref().map(data_loss_reason)
+    pub(crate) fn identity_mismatch_reason(&self) -> Option<Reason> {
+        let Witness { address, is_wiped } = lock(&self.warned_by).clone()?;
+        if !is_wiped {
+            return Some(Reason::other(data_loss_reason(&address)));
+        }
+
+        // The wiped node shows this too, so it does not say "this node".
+        let creator = self.driver.members().display_name(self.driver.id());
+        let symptom = format!(
+            "possible data loss: {address} expected a different node id at {creator}, and has \
+             since been restarted without its data"
+        );
+        let advice = format!(
+            "If no node of its former cluster is left, restart {creator} and keep its data \
+             directory. If one is left, there are two clusters: back up {creator} with `kvstore \
+             export --stale` before you move it into the other"
+        );
+        Some(Reason::other(symptom).with_advice(advice))
+    }
+
+    fn record_warning(&self, address: &str) {
+        *lock(&self.warned_by) = Some(Witness { address: address.into(), is_wiped: false });
     }
 
     /// Whether this node looks like a member that has lost its data and created a new cluster.
-    pub(super) fn may_be_second_cluster(&self) -> bool {
+    pub(crate) fn may_be_second_cluster(&self) -> bool {
         self.has_created_own_cluster() && self.is_alone_and_unused()
     }
 

@@ -55,7 +55,7 @@ impl Consensus {
         }
 
         if let Some(reason) = self.guard.identity_mismatch_reason() {
-            return Some(Reason::other(reason));
+            return Some(reason);
         }
 
         // A learner can serve clients. But if it reported ready, an operator who is replacing nodes

@@ -16,6 +16,7 @@ use crate::base::error::{Code, Error, NOT_STORED, OUTCOME_UNKNOWN};
 use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::consensus::creation::Creation;
+use crate::consensus::creation::second_cluster::SecondClusterGuard;
 use crate::consensus::driver::Driver;
 use crate::consensus::links::Links;
 use crate::raft::Replica;
@@ -34,6 +35,7 @@ pub(crate) struct Refusals {
     driver: Arc<Driver>,
     links: Arc<Links>,
     creation: Arc<Creation>,
+    guard: Arc<SecondClusterGuard>,
     /// `CLUSTERDOWN` errors, for reads as well as writes.
     unavailable_count: AtomicU64,
     /// `outcome unknown` errors.
@@ -41,11 +43,17 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    pub(crate) fn new(driver: Arc<Driver>, links: Arc<Links>, creation: Arc<Creation>) -> Self {
+    pub(crate) fn new(
+        driver: Arc<Driver>,
+        links: Arc<Links>,
+        creation: Arc<Creation>,
+        guard: Arc<SecondClusterGuard>,
+    ) -> Self {
         Refusals {
             driver,
             links,
             creation,
+            guard,
             unavailable_count: AtomicU64::new(0),
             unknown_count: AtomicU64::new(0),
         }
@@ -106,6 +114,12 @@ impl Refusals {
     /// Explains why this node cannot serve requests. Assumes that it cannot.
     pub(crate) fn unavailable_reason(&self) -> Reason {
         if let Some(reason) = self.driver.stopped_reason() {
+            // If the guard has stopped this node, its advice may have changed since.
+            if let Some(warning) = self.guard.identity_mismatch_reason()
+                && self.guard.may_be_second_cluster()
+            {
+                return warning;
+            }
             return Reason::other(reason);
         }
 

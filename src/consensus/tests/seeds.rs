@@ -348,3 +348,29 @@ fn a_founder_that_this_node_may_not_talk_to_counts_as_silent() {
         assert_eq!(surveyor.answer(&report).is_err(), is_partitioned);
     }
 }
+
+/// The rest of the other cluster may be running out of this node's reach.
+#[test]
+fn a_warning_outlives_the_data_of_the_node_that_gave_it_but_changes_its_advice() {
+    let used = start_and_empty_again(&ModelDisk::default()).consensus;
+    let unused = start_listening();
+    unused.creation.create_alone("h:1").expect("the disk is healthy");
+
+    for creator in [used, unused] {
+        let handler = &creator.peer_handler;
+        let recipient = HelloRecipient::Node(LOST_ID);
+        let warning = Hello { address: "h:2".into(), recipient, ..hello_from(2) };
+        handler.clone().apply_verdict(&warning, Verdict::ClusterIdMismatch).expect("it replies");
+
+        for (address, advice) in [
+            ("h:3", "an empty --data-dir and --peer h:2"),
+            ("h:2", "restart h:1 and keep its data directory"),
+        ] {
+            let join = Hello { address: address.into(), cluster_id: None, ..hello_from(4) };
+            handler.clone().apply_verdict(&join, Verdict::Member).expect_err("no node is admitted");
+
+            let reason = creator.reason_not_ready().expect("the warning stays").to_string();
+            assert!(reason.contains(advice), "{reason}");
+        }
+    }
+}

@@ -11,6 +11,7 @@
 //! | `kvstore export --stale` | data loss, a diverged node, two clusters, a failed export | here | `busy_remedies` | here, for data loss | `survivors` |
 //! | `--force-new-cluster` | a lost majority, a damaged or diverged log | `survivors` | `busy_remedies` | - | `survivors` |
 //! | another `--cluster` | data loss | here | the node refuses all writes | here | needs none |
+//! | restart with the data | data loss, once the node that warned of it is wiped | here | like any restart | - | needs none |
 //! | `--bootstrap-expect`, `--peer` | a node that has no cluster yet | - | - | here | - |
 //!
 //! `replication/remedies.rs` has the table for eventual mode.
@@ -96,6 +97,28 @@ fn an_empty_first_node_refuses_writes_after_its_removal_and_both_remedies_work()
     first.restart_empty();
     wait_until_ready(first);
     assert_eq!(query(first, "GET name"), "Dylan");
+}
+
+/// An operator rebuilds a cluster, but at first forgets to wipe the second node.
+#[test]
+fn a_creator_keeps_its_data_and_admits_the_wiped_node_that_had_warned_it() {
+    let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    cluster[1].kill();
+    cluster[0].restart_empty();
+    wait_until_ready(&cluster[0]);
+    assert_ok(&cluster[0], "SET order paid");
+    cluster[1].restart();
+    wait_until_not_ready(&cluster[0], "possible data loss");
+
+    cluster[1].restart_empty();
+
+    let advice = format!("restart {} and keep its data directory", cluster[0].address());
+    wait_until_not_ready(&cluster[0], &advice);
+    wait_until_not_ready(&cluster[1], &advice);
+
+    cluster[0].restart();
+    cluster.wait_until_ready();
+    wait_for_reply(&cluster[1], "GET order", "paid");
 }
 
 /// The member that used to answer at the seed address is still connected, but somewhere else.
