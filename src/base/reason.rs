@@ -18,6 +18,8 @@ use std::fmt;
 pub enum Cause {
     /// The node sees only a symptom, so its advice is a guess, such as to check the firewall.
     Unknown,
+    /// No server accepts connections at an address.
+    NotListening,
     /// An address has not responded in time.
     Timeout,
     /// The peer is running, but has cut this node off with `PARTITION`.

@@ -52,11 +52,18 @@ pub(crate) struct Creation {
     /// `None` without `--bootstrap-expect`.
     founding: Mutex<Option<Founding>>,
     /// What the last survey has left this node waiting for.
-    waiting_for: Mutex<Option<Reason>>,
+    waiting_for: Mutex<Wait>,
     log_limiter: LogLimiter,
     /// The first cluster whose leader sent AppendEntries to this node while its log was still
     /// without a membership. It is set only under the replica's lock.
     joining_cluster_id: OnceLock<ClusterId>,
+}
+
+/// Why a node has not created a cluster yet.
+#[derive(Default)]
+struct Wait {
+    reason: Option<Reason>,
+    logged_reason: Option<Reason>,
 }
 
 /// Creating a cluster.
@@ -144,13 +151,20 @@ impl Creation {
         })
     }
 
-    /// Stores a reason to wait, and logs it unless it is the same as before.
+    /// Stores a reason to wait, and logs it once.
     fn record_wait(&self, reason: Reason) {
-        let previous = lock(&self.waiting_for).replace(reason.clone());
-        if previous.as_ref() != Some(&reason)
+        // Nodes that are started together wait briefly for each other, which needs no advice.
+        let quiet_ms = self.driver.inspect_replica(|replica| replica.first_election_delay_ms());
+        let is_long_wait = self.driver.now_ms() >= quiet_ms;
+
+        let mut wait = lock(&self.waiting_for);
+        wait.reason = Some(reason.clone());
+        if is_long_wait
+            && wait.logged_reason != wait.reason
             && let Some(suppressed) = self.log_limiter.try_acquire()
         {
             info!("this node has no cluster yet: {reason}{suppressed}");
+            wait.logged_reason = Some(reason);
         }
     }
 }
@@ -197,7 +211,7 @@ impl Creation {
         if self.driver.cluster_id().is_some() || self.joining_cluster_id.get().is_some() {
             return None;
         }
-        lock(&self.waiting_for).clone()
+        lock(&self.waiting_for).reason.clone()
     }
 
     /// Returns whether this node belongs to a cluster, in the terms of a survey.

@@ -59,6 +59,7 @@ fn find_cause(error: &Error) -> Cause {
         Error::Refused(refusal) if refusal.message.contains(CLOCK_SKEW_REFUSAL) => Cause::ClockSkew,
         Error::Refused(refusal) if refusal.message == PARTITION_REFUSAL => Cause::PartitionedByPeer,
         Error::Io(error) if error.kind() == ErrorKind::TimedOut => Cause::Timeout,
+        Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => Cause::NotListening,
         _ => Cause::Other,
     }
 }

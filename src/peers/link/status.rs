@@ -395,7 +395,11 @@ impl PeerHandle {
             PeerState::Connecting(None) => {}
             // Nodes start in any order, so a peer that is not up yet is no cause for a warning.
             PeerState::Connecting(Some(reason)) if is_first_attempt => {
-                info!("peer {address} is not reachable yet; retrying: {reason}{suppressed}")
+                if reason.cause() == Cause::NotListening {
+                    info!("waiting for peer {address} to accept connections{suppressed}");
+                } else {
+                    info!("peer {address} is not reachable yet; retrying: {reason}{suppressed}");
+                }
             }
             PeerState::Connecting(Some(reason)) if self.connected_id().is_none() => {
                 warn!("cannot connect to peer {address}: {reason}{suppressed}")

@@ -39,6 +39,24 @@ fn the_cluster_is_created_when_the_last_founder_starts() {
     assert_eq!(cluster.running().filter(has_created).count(), 1);
 }
 
+/// `--nodes 3 --raft` starts its nodes like this, and shows their logs to a new user.
+#[test]
+fn founders_that_start_one_after_another_log_no_problem_and_name_their_leader() {
+    // So long that the wait counts as brief even on a busy machine.
+    let mut cluster = RaftCluster::founders(2, &["--election-timeout=15000"]);
+    cluster[0].restart();
+    wait_until_not_ready(&cluster[0], "start a node at each one");
+    cluster[1].restart();
+    cluster.wait_until_ready();
+
+    let leader = cluster[cluster.leader()].address();
+    cluster[cluster.follower()].wait_for_log(&format!("the leader is {leader}"));
+    for node in cluster.running() {
+        assert_lacks_message(node.log(), "src/consensus", "has no cluster yet");
+        assert_lacks_message(node.log(), "src/peers", "is not reachable yet");
+    }
+}
+
 #[test]
 fn nodes_that_have_lost_their_data_wait_for_the_survivor_whether_it_is_down_or_up() {
     let mut cluster = RaftCluster::founders(3, &[FAST_ELECTIONS]);
