@@ -11,7 +11,7 @@
 //! | `kvstore export --stale` | data loss, a diverged node, two clusters, a failed export | here | `busy_remedies` | here, for data loss | `survivors` |
 //! | `--force-new-cluster` | a lost majority, a damaged or diverged log | `survivors` | `busy_remedies` | - | `survivors` |
 //! | another `--cluster` | data loss | here | the node refuses all writes | here | needs none |
-//! | restart with the data | data loss, once the node that warned of it is wiped | here | like any restart | - | needs none |
+//! | restart with the data | data loss, once the node that warned of it is wiped | here | not tested | - | needs none |
 //! | `--bootstrap-expect`, `--peer` | a node that has no cluster yet | - | - | here | - |
 //!
 //! `replication/remedies.rs` has the table for eventual mode.
