@@ -26,6 +26,8 @@ pub enum Cause {
     PartitionedByPeer,
     /// Another node responds at a member's address.
     MemberReplaced,
+    /// The node that responds belongs to another Raft cluster.
+    ForeignCluster,
     /// Another running process has this node's id.
     DuplicateId,
     /// A peer is checking whether this node's previous process has exited. That is routine after a

@@ -230,7 +230,7 @@ pub fn verdict_error(verdict: Verdict, own: &Hello, peer: &Hello) -> LinkError {
             let advice = "To merge them, back up one with `kvstore export --stale`, restart its \
                           nodes with an empty --data-dir and a --peer in the other, and restore \
                           the keys that are missing there";
-            LinkError::Unreachable(Reason::other(symptom).with_advice(advice))
+            LinkError::Unreachable(Reason::new(Cause::ForeignCluster, symptom).with_advice(advice))
         }
         // Callers handle `Member` and `Itself` before they ask for an error.
         Verdict::Misdirected | Verdict::Member | Verdict::Itself => {

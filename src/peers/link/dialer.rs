@@ -18,8 +18,8 @@
 //!
 //! - Each failure moves on to the peer's next address. After a live connection, the same address is
 //!   tried again first.
-//! - A failure at a *guess*, an address that is not among the member's, is not reported. It
-//!   says nothing about the member, and would hide what is wrong at the member's own address.
+//! - A *guess* is an address that is not among the member's. Not finding the member there is not
+//!   reported, because that would hide what is wrong at the member's own address.
 //! - The delay doubles with each failure, and up to half of it is random, so that nodes do not
 //!   retry in step (exponential backoff with jitter).
 //! - The delay is reset only after a connection that completed the handshake and lasted a second. A
@@ -290,8 +290,9 @@ impl<P: LinkProtocol> Dialer<P> {
             self.backoff_ms = BACKOFF_MIN_MS;
         }
 
+        let has_found_nothing = !had_handshake && !error.suggests_misconfiguration();
         match self.address_behind_guess() {
-            Some(address) if !had_handshake => self.peer.info().address = address,
+            Some(address) if has_found_nothing => self.peer.info().address = address,
             _ => self.publish_failure(now_ms, error),
         }
 

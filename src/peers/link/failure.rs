@@ -36,6 +36,15 @@ impl LinkError {
             LinkError::Refused(reason) | LinkError::Unreachable(reason) => reason,
         }
     }
+
+    /// Returns whether this points to a mistake in how the nodes are set up. The operator needs to
+    /// see that, whichever node has responded.
+    pub(super) fn suggests_misconfiguration(&self) -> bool {
+        match self {
+            LinkError::Refused(reason) => reason.cause() != Cause::PartitionedByPeer,
+            LinkError::Unreachable(reason) => reason.cause() == Cause::ForeignCluster,
+        }
+    }
 }
 
 impl From<Error> for LinkError {
