@@ -59,8 +59,11 @@ impl RelayConnection {
             connection.execute_all(&[&[b"AUTH", password]])?;
         }
 
+        // Without `READONLY`, a resigned leader of version 0.9 or earlier would wait for a read
+        // index, and exit before it has refused the script. A stale read only causes a conflict.
+        let info = connection.execute_all(&[&[b"READONLY"], &[b"INFO", b"server"]])?;
+
         // An address can stand for several machines, or pass to a node of another cluster.
-        let info = connection.execute_all(&[&[b"INFO", b"server"]])?;
         if !info.contains(&format!("node_id:{leader:016x}")) {
             return Err(io::Error::other("another server has answered"));
         }

@@ -68,9 +68,15 @@ impl Scene {
         scene
     }
 
-    fn accept_settings(&mut self) {
+    /// Answers the first requests of a new connection.
+    fn identify_as(&mut self, info: &str) {
+        self.expect_request("READONLY");
         self.expect_request("INFO server");
-        self.reply(LEADER_INFO);
+        self.reply(&format!("+OK\r\n{info}"));
+    }
+
+    fn accept_settings(&mut self) {
+        self.identify_as(LEADER_INFO);
         self.expect_request("HELLO 2");
         self.expect_request("SELECT 0");
         self.reply("*0\r\n+OK\r\n");
@@ -194,8 +200,7 @@ fn a_script_stays_on_the_follower_if_the_server_is_full_too_old_or_not_the_leade
         "+node_id:0000000000000007\r\n",
     ] {
         let mut scene = Scene::with_conflict(&[]);
-        scene.expect_request("INFO server");
-        scene.reply(info);
+        scene.identify_as(info);
         assert!(Response::read(&mut scene.relay).is_err(), "the follower went on after {info}");
 
         scene.commit(CONFLICT_INDEX, "9");
