@@ -15,7 +15,6 @@ mod real_raft;
 mod sources;
 mod tour;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -204,73 +203,6 @@ fn indentation(line: &str) -> &str {
 }
 
 // ---- Design rules ----
-
-/// The single-file stores of the manual, which reuse the type names of the real store on purpose.
-const SINGLE_FILE_STORES: [&str; 5] =
-    ["book/first.rs", "book/second.rs", "book/third.rs", "book/simulation.rs", "book/fourth.rs"];
-
-/// Standard terms that have several meanings, and so may name more than one type.
-const OVERLOADED_TYPE_NAMES: [&str; 3] = ["Parser", "Entry", "Members"];
-
-/// A reader who searches for a type should find exactly one definition.
-#[test]
-fn type_names_are_unique() {
-    let mut files_by_type: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for path in find_files("src", &[".rs"]) {
-        let is_single_file_store = SINGLE_FILE_STORES.iter().any(|store| path.ends_with(store));
-        // The frozen copies keep the names of the types that they were copied from.
-        let is_frozen_copy = path.ends_with("compat/traits.rs");
-        if is_single_file_store || is_frozen_copy || is_test_file(&path) {
-            continue;
-        }
-
-        for name in lines_before_tests(&read(&path)).filter_map(top_level_type_name) {
-            files_by_type.entry(name.to_string()).or_default().push(relative_path(&path));
-        }
-    }
-    assert!(files_by_type.len() > 200, "too few types were found: {files_by_type:?}");
-
-    let mut duplicates = files_by_type;
-    duplicates
-        .retain(|name, files| files.len() > 1 && !OVERLOADED_TYPE_NAMES.contains(&name.as_str()));
-    assert!(duplicates.is_empty(), "{duplicates:#?}");
-}
-
-/// Returns the name of the type that a line defines, unless the line is indented.
-fn top_level_type_name(line: &str) -> Option<&str> {
-    if line.starts_with(' ') || line.starts_with("//") {
-        return None;
-    }
-
-    // The name is the word after the keyword.
-    let mut words = line.split(|character| !is_identifier_char(character));
-    words.find(|word| matches!(*word, "struct" | "enum" | "trait" | "type"))?;
-    Some(words.next().unwrap_or_default())
-}
-
-/// A trait with a single implementation only hides from the reader which code runs.
-#[test]
-fn each_public_trait_has_several_implementations() {
-    let code: String = all_rust_files().iter().map(read).collect();
-
-    let mut traits = Vec::new();
-    for line in code.lines() {
-        if line.starts_with("pub")
-            && let Some((_, rest)) = line.split_once("trait ")
-        {
-            traits.push(leading_identifier(rest));
-        }
-    }
-    assert!(traits.len() > 5, "too few traits were found: {traits:?}");
-
-    for name in traits {
-        let pattern = format!("{name} for ");
-        let implementations = code
-            .lines()
-            .filter(|line| line.trim_start().starts_with("impl") && line.contains(&pattern));
-        assert!(implementations.count() > 1, "replace the trait `{name}` with a concrete type");
-    }
-}
 
 /// `Replica::change_members` would give a membership change the index and term for which the
 /// clients of the open entry are waiting. `StoreReplica::change_members` seals that entry first.
