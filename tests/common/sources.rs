@@ -40,6 +40,15 @@ pub fn is_test_file(path: &Path) -> bool {
     relative_path(path).split('/').any(|part| part == "tests" || part == "tests.rs")
 }
 
+/// Removes the comment lines from a file, and the test module at its end.
+pub fn strip_comments_and_tests(text: &str) -> String {
+    let before_tests = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+
+    let code_lines: Vec<&str> =
+        before_tests.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    code_lines.join("\n")
+}
+
 /// Returns the identifier at the start of `text`, or an empty string if there is none.
 pub fn leading_identifier(text: &str) -> &str {
     let end = text.find(|character| !is_identifier_char(character)).unwrap_or(text.len());

@@ -12,7 +12,9 @@ mod sources;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use sources::{find_files, is_test_file, leading_identifier, read, relative_path};
+use sources::{
+    find_files, is_test_file, leading_identifier, read, relative_path, strip_comments_and_tests,
+};
 
 /// A permitted import of a higher layer.
 struct ForwardImport {
@@ -145,15 +147,6 @@ fn declared_modules(path: &str) -> Vec<String> {
         }
     }
     modules
-}
-
-/// Removes the comment lines from a file, and the test module at its end.
-fn strip_comments_and_tests(text: &str) -> String {
-    let before_tests = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-
-    let code_lines: Vec<&str> =
-        before_tests.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    code_lines.join("\n")
 }
 
 /// Returns the name after each `crate::`. For `crate::{…}`, this is an empty name, which is never

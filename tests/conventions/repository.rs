@@ -11,6 +11,7 @@ mod links;
 #[path = "../mutants/mod.rs"]
 mod mutants;
 mod real_raft;
+mod side_effects;
 #[path = "../common/sources.rs"]
 mod sources;
 mod tour;
@@ -19,8 +20,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use sources::{
-    find_files, is_identifier_char, is_test_file, leading_identifier, program_string_literals,
-    read, relative_path, repository,
+    find_files, leading_identifier, program_string_literals, read, relative_path, repository,
 };
 
 /// Returns the README, the two maps and the pages of the manual.
@@ -35,11 +35,6 @@ fn all_rust_files() -> Vec<PathBuf> {
     let mut files = find_files("src", &[".rs"]);
     files.extend(find_files("tests", &[".rs"]));
     files
-}
-
-/// Returns the lines of a Rust file up to its unit tests.
-fn lines_before_tests(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().take_while(|line| *line != "#[cfg(test)]")
 }
 
 // ---- The layout of the repository ----
@@ -229,59 +224,6 @@ fn the_driver_changes_the_membership_only_through_the_store_replica() {
     }
 
     assert!(call_count > 0, "no call was found");
-}
-
-/// Signs that code does I/O, reads a clock, shares state between threads, or logs.
-const SIDE_EFFECT_MARKERS: [&str; 16] = [
-    "std::thread",
-    "std::net",
-    "std::fs",
-    "std::time",
-    "Mutex",
-    "crate::locks",
-    "AtomicBool",
-    "AtomicU",
-    "AtomicI",
-    "AtomicPtr",
-    "cluster_time_ms",
-    "trace!(",
-    "debug!(",
-    "info!(",
-    "warn!(",
-    "error!(",
-];
-
-/// The simulation can only replay a run from its seed if the core is a deterministic state machine.
-#[test]
-fn raft_and_its_state_machine_have_no_side_effects() {
-    let mut files = vec![repository().join("src/consensus/creation/forced.rs")];
-    for directory in ["src/raft", "src/consensus/state_machine"] {
-        let found = find_files(directory, &[".rs"]);
-        assert!(found.len() > 5, "too few files were found in {directory}: {found:?}");
-        files.extend(found);
-    }
-
-    for path in files {
-        let markers = find_side_effects(&read(&path));
-        assert!(markers.is_empty(), "{} uses {markers:?}", relative_path(&path));
-    }
-}
-
-#[test]
-fn side_effects_are_recognized() {
-    let code = "use std::time::Instant;\nwarn!(\"late\")";
-    assert_eq!(find_side_effects(code), ["std::time", "warn!("]);
-}
-
-/// Returns the [`SIDE_EFFECT_MARKERS`] that occur in a file, outside its unit tests.
-fn find_side_effects(code: &str) -> Vec<&'static str> {
-    let mut found = Vec::new();
-    for marker in SIDE_EFFECT_MARKERS {
-        if lines_before_tests(code).any(|line| line.contains(marker)) {
-            found.push(marker);
-        }
-    }
-    found
 }
 
 /// Each message must be part of one string literal of the program. A `…` in the message stands for
