@@ -24,6 +24,9 @@ pub fn under_load<T: Send>(
     let should_stop = AtomicBool::new(false);
     let should_continue = || !should_stop.load(Ordering::Relaxed);
 
+    // The clients' threads get the test's name, so that a panic or a skip says where it belongs.
+    let test_name = thread::current().name().unwrap_or("client").to_string();
+
     thread::scope(|scope| {
         // The scope joins the clients even if `scenario` panics. Without this guard they would
         // never stop, and the test would hang instead of failing.
@@ -32,7 +35,9 @@ pub fn under_load<T: Send>(
         let mut threads = Vec::new();
         for index in 0..client_count {
             let client = &client;
-            threads.push(scope.spawn(move || client(index, &should_continue)));
+            let builder = thread::Builder::new().name(test_name.clone());
+            let thread = builder.spawn_scoped(scope, move || client(index, &should_continue));
+            threads.push(thread.expect("start a thread"));
         }
 
         scenario();

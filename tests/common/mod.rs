@@ -18,7 +18,7 @@
 //! Tests run in parallel, so each has its own ports and directories, and its processes are killed
 //! when their handles are dropped. Helpers panic on failure instead of returning errors.
 //!
-//! Tests that need no server include `machine.rs` or `sources.rs` alone, by its path.
+//! Tests that need no server include `machine.rs`, `skip.rs` or `sources.rs` alone, by its path.
 
 // Each test target compiles this module separately, and uses only a part of it.
 #![allow(dead_code, unused_imports, unused_macros)]
@@ -47,6 +47,7 @@ pub mod released;
 mod requirements;
 mod seeds;
 mod server;
+mod skip;
 pub mod sources;
 mod status;
 mod terminal;
@@ -74,6 +75,7 @@ pub use self::redis::*;
 pub use self::requirements::*;
 pub use self::seeds::*;
 pub use self::server::*;
+pub use self::skip::*;
 pub use self::sources::repository;
 pub use self::status::*;
 pub use self::terminal::*;

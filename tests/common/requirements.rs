@@ -4,12 +4,10 @@
 //! with `require!(have("ruby", "ruby"))`. If the program is missing, the test prints `SKIPPED` and
 //! passes. In CI it fails instead, so that a broken installation cannot silently disable tests.
 
-use std::io::Write;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
 
-use super::{clients_folder, python, run};
+use super::{clients_folder, python, run, skip};
 
 /// Returns whether `program` is on the `PATH`. If not, reports a [`skip`] that names the Debian
 /// package to install.
@@ -86,15 +84,4 @@ pub fn have_module(modules: &str) -> bool {
 
     let import = format!("import {modules}");
     have_library(&[&python().to_string_lossy(), "-c", &import], modules)
-}
-
-/// Reports that the current test skips a check. Panics in CI, where every check must run.
-pub fn skip(reason: &str) {
-    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "in CI every check must run: {reason}");
-
-    // The test runner names each thread after its test.
-    let test_name = thread::current().name().unwrap_or("test").to_string();
-
-    // The runner hides what a passing test prints with `eprintln!`, but not a direct write.
-    let _ = writeln!(std::io::stderr(), "SKIPPED {test_name}: {reason}");
 }

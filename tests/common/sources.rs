@@ -1,23 +1,54 @@
 //! Finds and reads the files of the repository, for the tests that check the source itself.
+//!
+//! A student's notes and experiments are not part of the project, so only the files that Git tracks
+//! are found. To have a new file checked, `git add` it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
 
 /// Returns the root directory of the repository.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns all files in `directory` and its subdirectories whose paths end with one of `suffixes`.
+/// Returns the files that Git tracks, or `None` if Git is missing or this is not a clone.
+pub fn tracked_files() -> Option<&'static BTreeSet<PathBuf>> {
+    static FILES: OnceLock<Option<BTreeSet<PathBuf>>> = OnceLock::new();
+
+    FILES.get_or_init(ask_git_for_files).as_ref()
+}
+
+fn ask_git_for_files() -> Option<BTreeSet<PathBuf>> {
+    let mut git = Command::new("git");
+    let output = git.args(["ls-files", "-z"]).current_dir(repository()).output().ok()?;
+    let listing = String::from_utf8_lossy(&output.stdout);
+    let files: BTreeSet<PathBuf> =
+        listing.split_terminator('\0').map(|name| repository().join(name)).collect();
+
+    // In a copy that lies inside some other repository, Git succeeds and lists nothing.
+    let is_clone = files.contains(&repository().join("Cargo.toml"));
+    is_clone.then_some(files)
+}
+
+/// Returns whether Git tracks a file. If Git cannot tell, every file counts as tracked.
+fn is_tracked(path: &Path) -> bool {
+    tracked_files().is_none_or(|files| files.contains(path))
+}
+
+/// Returns the tracked files at any depth in `directory` whose paths end with one of `suffixes`.
 /// A relative `directory` starts at the root of the repository.
 pub fn find_files(directory: impl AsRef<Path>, suffixes: &[&str]) -> Vec<PathBuf> {
     let mut files = Vec::new();
 
     for entry in fs::read_dir(repository().join(directory)).expect("a readable directory") {
         let path = entry.expect("a readable directory entry").path();
+        let has_suffix = suffixes.iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
         if path.is_dir() {
             files.extend(find_files(path, suffixes));
-        } else if suffixes.iter().any(|suffix| path.to_string_lossy().ends_with(suffix)) {
+        } else if has_suffix && is_tracked(&path) {
             files.push(path);
         }
     }

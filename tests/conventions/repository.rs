@@ -12,15 +12,17 @@ mod links;
 mod mutants;
 mod real_raft;
 mod side_effects;
+#[path = "../common/skip.rs"]
+mod skip;
 #[path = "../common/sources.rs"]
 mod sources;
 mod tour;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use sources::{
     find_files, leading_identifier, program_string_literals, read, relative_path, repository,
+    tracked_files,
 };
 
 /// Returns the README, the two maps and the pages of the manual.
@@ -39,26 +41,28 @@ fn all_rust_files() -> Vec<PathBuf> {
 
 // ---- The layout of the repository ----
 
-/// The entries of the root directory, apart from hidden files and those in `.gitignore`.
+/// The entries of the root directory, apart from hidden files and a licence.
 const ROOT_ENTRIES: [&str; 7] =
     ["Cargo.lock", "Cargo.toml", "README.md", "run_client.sh", "run_server.sh", "src", "tests"];
 
+/// How the name of a licence file begins, as in `LICENSE-MIT` or `COPYING.md`.
+const LICENCE_NAMES: [&str; 4] = ["LICENSE", "LICENCE", "COPYING", "UNLICENSE"];
+
 #[test]
 fn the_root_directory_has_no_unexpected_entries() {
-    let gitignore = read(".gitignore");
+    let Some(files) = tracked_files() else {
+        return skip::skip("only Git can tell the project's files from your own");
+    };
 
-    let mut unexpected = Vec::new();
-    for entry in fs::read_dir(repository()).expect("a readable directory") {
-        let name = entry.expect("a readable directory entry").file_name().display().to_string();
+    for file in files {
+        let path = relative_path(file);
+        let entry = path.split('/').next().unwrap();
 
-        let is_hidden = name.starts_with('.');
-        let is_ignored = gitignore.lines().any(|line| line == format!("/{name}"));
-        if !is_hidden && !is_ignored && !ROOT_ENTRIES.contains(&name.as_str()) {
-            unexpected.push(name);
-        }
+        let is_hidden = entry.starts_with('.');
+        let is_licence = LICENCE_NAMES.iter().any(|name| entry.to_uppercase().starts_with(name));
+        let is_expected = is_hidden || is_licence || ROOT_ENTRIES.contains(&entry);
+        assert!(is_expected, "Git tracks {path}: move it into src/ or tests/");
     }
-
-    assert!(unexpected.is_empty(), "{unexpected:?}");
 }
 
 /// `cargo install --git` searches the whole repository for packages, except in hidden directories.

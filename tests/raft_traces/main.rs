@@ -27,6 +27,9 @@ mod edge_cases;
 mod machine;
 mod open_entry;
 mod runner;
+#[allow(dead_code)]
+#[path = "../common/sources.rs"]
+mod sources;
 mod timeouts;
 
 use std::fs;
@@ -87,11 +90,9 @@ scripts! {
 fn every_script_is_run_and_is_in_the_index() {
     let index = fs::read_to_string(scripts_directory().join("README.md")).unwrap();
 
-    for entry in fs::read_dir(scripts_directory()).unwrap() {
-        let file = entry.unwrap().file_name().display().to_string();
-        if file.ends_with(".txt") {
-            assert!(SCRIPTS.contains(&file.as_str()), "add {file} to `scripts!` in main.rs");
-            assert!(index.contains(&format!("({file})")), "add {file} to scripts/README.md");
-        }
+    for path in sources::find_files(scripts_directory(), &[".txt"]) {
+        let file = path.file_name().unwrap().display().to_string();
+        assert!(SCRIPTS.contains(&file.as_str()), "add {file} to `scripts!` in main.rs");
+        assert!(index.contains(&format!("({file})")), "add {file} to scripts/README.md");
     }
 }
