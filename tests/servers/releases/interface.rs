@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use kvstore::client::{self, Client, Response, shell};
@@ -102,42 +101,72 @@ fn configuration(folder: PathBuf) -> Configuration {
     configuration
 }
 
+const PROMISED: &str = include_str!("promised.txt");
+
+const MODES: [&str; 4] = ["server", "client", "bench", "export"];
+
+/// The text of each option in `--help`, by the option's long name.
+type OptionHelp = BTreeMap<String, String>;
+
 #[test]
 fn every_promised_option_and_command_still_exists() {
-    let mut help_by_mode = BTreeMap::new();
-    for mode in ["server", "client", "bench", "export"] {
-        let output = common::run(Command::new(common::binary()).args([mode, "--help"]), "");
-        help_by_mode.insert(mode, output.stdout);
-    }
+    let options_by_mode = BTreeMap::from(MODES.map(|mode| (mode, read_options(mode))));
 
-    let mut option_count = 0;
-    let mut command_count = 0;
-    for line in include_str!("promised.txt").lines().filter(|line| !line.starts_with('#')) {
+    for line in PROMISED.lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<&str> = line.split(' ').collect();
         match fields[..] {
             ["option", mode, name, variable, default] => {
-                check_option(&help_by_mode[mode], name, variable, default);
-                option_count += 1;
+                check_option(&options_by_mode[mode], name, variable, default);
             }
             ["command", name, arity, line_protocol] => {
                 check_command(name, arity.parse().expect("a number"), line_protocol);
-                command_count += 1;
             }
             _ => panic!("not a promise: {line}"),
         }
     }
-
-    // The test would also pass with an empty list.
-    assert!(option_count > 30, "only {option_count} options are promised");
-    assert!(command_count > 60, "only {command_count} commands are promised");
 }
 
-/// Checks that `help` lists the option `name`, with this environment variable and this default.
-/// `-` means that none was promised.
-fn check_option(help: &str, name: &str, variable: &str, default: &str) {
-    let bare_name = name.strip_prefix("--");
-    let entry = help.split("\n      --").find(|entry| entry.split_whitespace().next() == bare_name);
-    let entry = entry.unwrap_or_else(|| panic!("{name} is missing in:\n{help}"));
+/// An option that is missing from the list could be removed again without failing a test.
+#[test]
+fn every_option_and_command_is_promised() {
+    let mut missing: Vec<String> =
+        TABLE.iter().map(|row| format!("command {} ", row.name)).collect();
+    for mode in MODES {
+        missing.extend(read_options(mode).keys().map(|name| format!("option {mode} {name} ")));
+    }
+
+    missing.retain(|start| !PROMISED.lines().any(|line| line.starts_with(start)));
+
+    assert!(missing.is_empty(), "add these to promised.txt: {missing:#?}");
+}
+
+/// Returns the options that `kvstore MODE --help` lists, apart from `--help` itself.
+fn read_options(mode: &str) -> OptionHelp {
+    // Long names are aligned, whether or not a short one comes first, as in `  -n, --database`.
+    const NAME_COLUMN: usize = 6;
+
+    let help = common::run_kvstore(format!("{mode} --help")).success();
+
+    let mut options = OptionHelp::new();
+    let mut current_name = None;
+    for line in help.lines() {
+        let text = line.get(NAME_COLUMN..).unwrap_or_default();
+        if text.starts_with("--") {
+            current_name = text.split(' ').next();
+        }
+        if let Some(name) = current_name {
+            options.entry(name.into()).or_default().push_str(text);
+        }
+    }
+
+    options.remove("--help");
+    options
+}
+
+/// Checks that the option `name` exists, with this environment variable and this default. `-` means
+/// that none was promised.
+fn check_option(options: &OptionHelp, name: &str, variable: &str, default: &str) {
+    let entry = options.get(name).unwrap_or_else(|| panic!("{name} is missing in {options:#?}"));
 
     if variable != "-" {
         common::assert_has(entry, &format!("[env: {variable}="));
