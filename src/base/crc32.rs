@@ -42,8 +42,8 @@ pub fn crc32(initial: u32, bytes: &[u8]) -> u32 {
     // The standard inverts the register before and after, so that leading zeros affect the result.
     let mut register = !initial;
 
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
+    let (chunks, remainder) = bytes.as_chunks::<8>();
+    for chunk in chunks {
         let word = u64_at(chunk, 0) ^ u64::from(register);
         register = 0;
         for index in 0..8 {
@@ -52,7 +52,7 @@ pub fn crc32(initial: u32, bytes: &[u8]) -> u32 {
         }
     }
 
-    for byte in chunks.remainder() {
+    for byte in remainder {
         let index = usize::from(register as u8 ^ byte);
         register = (register >> 8) ^ TABLES[0][index];
     }

@@ -9,8 +9,11 @@ const INITIAL_STATE: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5
 
 /// Returns the digest of `message`, as 40 lowercase hex digits.
 pub fn sha1(message: &[u8]) -> String {
+    let padded = pad(message);
+    let (blocks, _) = padded.as_chunks::<BLOCK_BYTES>();
+
     let mut state = INITIAL_STATE;
-    for block in pad(message).chunks_exact(BLOCK_BYTES) {
+    for block in blocks {
         process_block(&mut state, block);
     }
 
@@ -33,8 +36,9 @@ fn pad(message: &[u8]) -> Vec<u8> {
 fn process_block(state: &mut [u32; 5], block: &[u8]) {
     // Expand the 16 words of the block to one word per round.
     let mut words = [0; ROUNDS];
-    for (word, bytes) in words.iter_mut().zip(block.chunks_exact(4)) {
-        *word = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
+    let (word_bytes, _) = block.as_chunks();
+    for (word, bytes) in words.iter_mut().zip(word_bytes) {
+        *word = u32::from_be_bytes(*bytes);
     }
     for round in 16..ROUNDS {
         let mixed = words[round - 3] ^ words[round - 8] ^ words[round - 14] ^ words[round - 16];
