@@ -31,6 +31,7 @@ mod cluster;
 mod concurrency;
 mod connection;
 mod data;
+pub mod delayed_link;
 pub mod disk;
 mod files;
 pub mod http;

@@ -30,3 +30,5 @@ mod exercises;
 mod linearizability;
 #[path = "../linearizability/tests.rs"]
 mod linearizability_tests;
+#[path = "../performance/round_trips/mod.rs"]
+mod round_trips;

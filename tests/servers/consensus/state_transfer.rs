@@ -5,12 +5,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvstore::client::encode_request;
 use kvstore::random::Random;
 
 use crate::common::{
-    FAULT_INJECTION, MIB, Node, RaftCluster, Server, assert_ok, assert_within, own_keys, put_all,
-    put_keys, query, replication_number, under_load, wait_until,
+    FAULT_INJECTION, MIB, Node, RaftCluster, Server, assert_ok, assert_within, evict_log_entries,
+    own_keys, put_all, put_keys, query, replication_number, under_load, wait_until,
 };
 
 const ELECTION_TIMEOUT: &str = "--election-timeout=500";
@@ -210,17 +209,6 @@ fn write_steadily(
         let next_due = Duration::from_millis(bytes_of_all_writers * 1_000 / bytes_per_second);
         thread::sleep(next_due.saturating_sub(started_at.elapsed()));
     }
-}
-
-/// Makes the leader discard all earlier log entries, by writing 80 MiB where it keeps 64 MiB in
-/// memory. Leaves no key behind.
-fn evict_log_entries(leader: &Server) {
-    let mut connection = leader.connect();
-    let set = encode_request(&[b"SET", b"long", &vec![b'x'; 4 * MIB]]);
-    for _ in 0..20 {
-        connection.assert_reply(&set, "+OK\r\n");
-    }
-    connection.check("DEL long -> :1");
 }
 
 /// Returns how many bytes a node has sent to its peers.
