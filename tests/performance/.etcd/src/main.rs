@@ -4,16 +4,23 @@
 //! ```text
 //! etcd-load set|get CLIENTS SECONDS PORT…     prints requests a second, and p50 in milliseconds
 //! etcd-load fail-over etcd|kvstore PID PORT…  prints the milliseconds from `kill -9` to a write
+//! etcd-load link ADDRESS PORT MILLISECONDS    links ADDRESS to PORT, with this round-trip time
 //! ```
 //!
 //! The clients of a node share one connection, which is etcd's best: with a connection for each of
 //! 50 clients it does less than half as much.
 
+#[allow(dead_code)]
+#[path = "../../../common/delayed_link.rs"]
+mod delayed_link;
+
 use std::error::Error;
+use std::net::TcpListener;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use delayed_link::DelayedLink;
 use etcd_client::{Client, KvClient};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -37,12 +44,27 @@ async fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["fail-over", system, pid, ports @ ..] => fail_over(*system == "etcd", pid, ports).await,
+        ["link", address, port, round_trip_ms] => {
+            let round_trip_time = Duration::from_millis(round_trip_ms.parse()?);
+            serve_link(address, &DelayedLink::new(port.parse()?, round_trip_time))
+        }
         [command @ ("set" | "get"), clients, seconds, ports @ ..] => {
             let end = Instant::now() + Duration::from_secs(seconds.parse()?);
             load(*command == "set", clients.parse()?, end, ports).await
         }
         _ => Err("the head of tests/performance/.etcd/src/main.rs says how to use this".into()),
     }
+}
+
+fn serve_link(address: &str, link: &DelayedLink) -> Result<()> {
+    let listener = TcpListener::bind(address)?;
+
+    std::thread::scope(|scope| {
+        for client in listener.incoming().flatten() {
+            scope.spawn(|| link.serve(client));
+        }
+    });
+    Ok(())
 }
 
 async fn connect(port: &str) -> Result<KvClient> {
