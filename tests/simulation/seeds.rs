@@ -155,7 +155,6 @@ fn run_worker(search: &Mutex<Search>, simulate: Simulate) {
 fn run_seeds_or_panic(seeds: Range<Seed>, simulate: Simulate) -> Coverage {
     match run_seeds(seeds, simulate) {
         Ok(coverage) => coverage,
-        // `.ci/run` looks for `SEED=` in the output.
         Err(seed) => panic!("SEED={seed} fails"),
     }
 }
