@@ -1,5 +1,5 @@
-# Runs .ci/run on Linux, the default tests on macOS, and a smoke test on Windows. Once a week, the
-# Linux job also runs the slow checks.
+# Formatting, clippy and `cargo test` report first. Then .ci/run follows, with its slow checks once a
+# week. Both jobs deny warnings, so they use one version of Rust. The weekly run also tries the newest.
 name: checks
 on:
   push:
@@ -15,24 +15,43 @@ concurrency:
   group: checks-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 jobs:
+  quick:
+    strategy:
+      fail-fast: false
+      matrix:
+        rust: ${{ fromJSON(github.event_name == 'schedule' && '["1.95.0", "stable"]' || '["1.95.0"]') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: ${{ matrix.rust }}
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --no-self-update --profile minimal -c rustfmt -c clippy
+      - run: .ci/run rust lints
+      # With CI=true, a test fails if it has to skip a check. The next job has what those tests need.
+      - run: env -u CI cargo test --locked --no-fail-fast
+
   checks:
-    runs-on: ubuntu-latest
+    needs: quick
+    # A warning from the newest Rust must not cancel the slow checks.
+    if: success() || (github.event_name == 'schedule' && !cancelled())
+    runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 90 }}
     container:
       # The tests are written for the versions of the Redis tools in Debian 12.
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       # The tests create network namespaces and cut the links between them.
       options: --privileged
     steps:
       # Without git, the checkout action downloads an archive, and .ci/bare has nothing to clone.
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends git
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # Some checks build earlier versions.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add rustfmt clippy
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           # The image sets CARGO_HOME to /usr/local/cargo.
           path: |
@@ -41,25 +60,33 @@ jobs:
           key: checks-${{ hashFiles('Cargo.lock', 'tests/common/clients/.fred/Cargo.lock', '.ci/run') }}
           restore-keys: checks-
       - run: .ci/run ${{ github.event_name == 'schedule' && 'everything' || '' }}
+      - uses: actions/upload-artifact@v6
+        with:
+          name: book
+          path: target/book/html
+          if-no-files-found: error
 
+  # Nothing has run on these two systems, so their jobs do not block a change.
   macos:
+    continue-on-error: true
     runs-on: macos-latest
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup update --no-self-update stable
+      - uses: actions/checkout@v5
+      - run: rustup default 1.95.0
       # With CI=true, a test fails if it has to skip a check, and some checks need Linux.
       - run: env -u CI cargo test --locked --no-fail-fast
 
   windows:
+    continue-on-error: true
     runs-on: windows-latest
     timeout-minutes: 30
     defaults:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup update --no-self-update stable
+      - uses: actions/checkout@v5
+      - run: rustup default 1.95.0
       - run: cargo build --locked --bins --examples
       - run: rustc --edition 2024 --out-dir target tests/exercises/judge.rs
       - run: "cargo test --locked --lib -- platform:: server::transport::"
