@@ -2,6 +2,9 @@
 //
 // Follower C is cut off, while leader A and follower B commit more writes. Then A is killed, and C's links
 // are healed. B and C each need the other's vote. B refuses C, whose log is behind, so only B can win.
+//
+// If B asked first, it would win without refusing anything, and the lab would show nothing. So B is restarted
+// when the links are healed. A node starts as a follower, and waits for an election timeout before it asks.
 
 const FIRST_TO_ASK_WINS = "Yes, if it asks first";
 
@@ -48,14 +51,15 @@ function findCrashLabStage({ port, crash, missed }) {
   const partner = otherNodes(port).find(node => node.port !== crash.port);
   const indexes = formatIndexes(missed.first, missed.last);
   const difference = `${partner.port} has the committed ${indexes}, and ${port} does not.`;
-  if (isCut(port, partner.port)) {
+  if (!canTalk(port, partner.port)) {
     return {
       title: "The leader is dead",
       text: `${partner.port} and ${port} cannot reach each other, so neither can get a majority. `
         + difference,
-      detail: "Heal the links, and each can ask for the other's vote.",
-      button: "Heal the links",
-      action: () => actOnAllLinks(port, "heal"),
+      detail: `The button kills ${partner.port}, heals the links, and restarts ${partner.port}. A node that `
+        + `has just started waits for its election timer, so ${port} gets a head start.`,
+      button: `Let ${port} ask first`,
+      action: isCampaigning(nodeAt(port)) ? () => giveHeadStart(port, partner) : null,
     };
   }
   return {
@@ -64,6 +68,14 @@ function findCrashLabStage({ port, crash, missed }) {
     button: "Waiting for the answer",
     action: null,
   };
+}
+
+async function giveHeadStart(port, partner) {
+  if (!isDown(partner)) {
+    await actOnNode(partner.port, "kill");
+  }
+  await actOnAllLinks(port, "heal");
+  await actOnNode(partner.port, "restart");
 }
 
 function fallingBehindView(port) {
@@ -119,20 +131,33 @@ function findWhetherLaggardWon({ port, crash, missed }) {
     return { answer: FIRST_TO_ASK_WINS, reason };
   }
 
-  const refusals = events.filter(event => {
-    const isRefusal = event.kind === "sent" && event.reply === "denied" && portOfId(event.peer) === port;
-    return isRefusal && event.port === victory.port && event.at_us > crash.at_us && event.at_us < vote.at_us;
-  });
-  const isDueToLog = refusals.some(refusal => isDenialOfOlderLog(refusal) && !isDenialOfOldTerm(refusal));
-  const ground = isDueToLog ? " its older log" : "";
-  const contest = refusals.length > 0
-    ? `It tried to get elected, but ${victory.port} refused${ground}, and won term ${victory.term} itself.`
-    : `${victory.port} asked first, and won term ${victory.term}. It would have refused ${port} its vote.`;
   return {
     answer: "No",
-    reason: `${gap} ${contest}`,
+    reason: `${gap} ${describeContest(port, crash, victory)}`,
     rule: "A committed write is on at least two nodes, and a winner needs two votes. So one of its voters "
       + "has the write, and would refuse a log without it. That is why a new leader has every acknowledged "
       + "write.",
   };
+}
+
+/**
+ * Says how the node on `port` lost. Its head start can fail, or the viewer may have healed the links by hand.
+ * The two requests can then cross, so the lack of a refusal does not mean that the winner asked first.
+ */
+function describeContest(port, crash, victory) {
+  const ofWinner = events.filter(event => {
+    return event.port === victory.port && event.at_us > crash.at_us && event.at_us < victory.at_us;
+  });
+  const refusal = ofWinner.find(event => {
+    return event.kind === "sent" && event.reply === "denied" && portOfId(event.peer) === port;
+  });
+  if (refusal === undefined) {
+    return `${victory.port} won term ${victory.term} before it had to answer ${port}, whose older log it `
+      + "would have refused.";
+  }
+
+  const hadHeadStart = roleAt(victory.port, refusal.at_us).role === "follower";
+  const attempt = hadHeadStart ? "Once the link was healed, it asked first" : "It tried to get elected";
+  const ground = isDenialOfOlderLog(refusal) && !isDenialOfOldTerm(refusal) ? " its older log" : "";
+  return `${attempt}, but ${victory.port} refused${ground}, and won term ${victory.term} itself.`;
 }

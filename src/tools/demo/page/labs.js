@@ -5,7 +5,7 @@
 // - `fault`, which is "pause" or "cut", and `targetsLeader`, whether it strikes the leader.
 // - `needsRaft`, unless it runs in eventual mode too.
 // - `setup(port)`, `question` and `guesses`, and `button(port)`, the label of the button for the fault.
-// - `endsWithCrash`, if a kill follows that fault, and `findStage(trial)`, the view that leads to it.
+// - `endsWithCrash`, if kills follow that fault, and `findStage(trial)`, the view that leads to each.
 // - `findAnswer(trial)`, which returns `{ answer, reason }` once the cluster has shown which guess is right.
 //   The result may have the `rule` behind it. If another guess is right in part, it also has
 //   `exception: { answer, subject }`.
@@ -41,8 +41,8 @@ const LABS = [
     targetsLeader: false,
     needsRaft: true,
     endsWithCrash: true,
-    setup: port => `Cut off ${port}, so that it misses some writes. Then kill the leader, and heal the `
-      + "links. The two that are left must elect a new leader.",
+    setup: port => `Cut off ${port}, so that it misses some writes. Then kill the leader, and let ${port} `
+      + "be the first to ask for a vote.",
     question: "Can a node that has missed a committed write win?",
     guesses: [FIRST_TO_ASK_WINS, "No"],
     button: port => `Cut off ${port}`,
@@ -99,8 +99,8 @@ function chooseTarget(lab, leader) {
 
 /** Whether `injections` are the lab's fault on the node at `port`, and nothing else. */
 function isFaultOfLab(lab, port, injections) {
-  const hasCrash = lab.endsWithCrash && injections.at(-1).kind === "kill";
-  const firstFault = hasCrash ? injections.slice(0, -1) : injections;
+  const isPlannedCrash = event => lab.endsWithCrash && event.kind === "kill" && event.port !== port;
+  const firstFault = injections.slice(0, injections.findLastIndex(event => !isPlannedCrash(event)) + 1);
 
   const expectedCount = lab.fault === "cut" ? otherNodes(port).length : 1;
   const areAsAsked = firstFault.every(event => {

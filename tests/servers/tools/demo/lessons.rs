@@ -205,27 +205,58 @@ fn in_the_crash_lab_the_node_that_has_missed_writes_loses() {
     browser.wait_for_text("#guide-title", "The leader is dead");
     let laggard = browser.eval("labRun.port").as_u64().unwrap() as u16;
     let first_missed = NodeTrace::fetch(laggard).raft["last_index"].as_u64().unwrap() + 1;
-    press_guide_button(&browser, "Heal the links");
+    press_guide_button(&browser, &format!("Let {laggard} ask first"));
 
     browser.wait_for_text("#guide-title", "You guessed “No”, and that is right");
     let verdict = browser.text("#guide-text");
     let winner = demo.leader();
     assert_ne!(winner, laggard);
     assert_has(&verdict, &format!("{laggard} lacked the committed #{first_missed} to"));
+    assert!(demo.has_event(winner, &json!({ "kind": "restart" })));
+
+    // On a busy machine, the head start can be too short.
     if verdict.contains(&format!("{winner} refused")) {
         assert!(demo.has_event(winner, &json!({ "kind": "sent", "reply": "denied" })));
     } else {
-        assert_has(&verdict, &format!("{winner} asked first"));
+        assert_has(&verdict, &format!("before it had to answer {laggard}"));
     }
     assert_has(browser.text("#guide-detail"), "a new leader has every acknowledged write");
     assert_fits_without_scrolling(&browser);
     check_that_only_an_older_log_is_blamed(&browser);
+    check_verdicts_for_each_time_of_the_refusal(&browser);
 
     assert_eq!(demo.audit(), 0);
     assert_eq!(browser.console_errors(), [""; 0]);
 }
 
-/// Which node asks first is random, so this turns the deciding vote into a refusal by other logs.
+/// The two nodes' requests seldom cross, so this grades the lab again with the refusal moved.
+fn check_verdicts_for_each_time_of_the_refusal(browser: &Browser) {
+    let cases = [
+        ("events.findLast(event => event.kind === 'restart')", "it asked first"),
+        ("findDecidingVote(lastElection)", "It tried to get elected"),
+        ("lastElection.victory", "before it had to answer"),
+    ];
+
+    for (previous_event, expected) in cases {
+        let verdict = browser.run(&format!(
+            "const recorded = events;
+             const refusal = {{
+                 kind: 'sent',
+                 reply: 'denied',
+                 port: lastElection.victory.port,
+                 peer: nodeAt(labRun.port).report.node_id,
+                 at_us: {previous_event}.at_us + 1,
+             }};
+             events = [...recorded.filter(event => event.reply !== 'denied'), refusal];
+             const verdict = findWhetherLaggardWon(labRun.trial);
+             events = recorded;
+             return verdict.reason;"
+        ));
+        assert_has(verdict.as_str().unwrap(), expected);
+    }
+}
+
+/// A run has only one pair of logs, so this turns the deciding vote into a refusal by other logs.
 fn check_that_only_an_older_log_is_blamed(browser: &Browser) {
     // How far the voter's last term and last index are ahead of the candidate's.
     let cases = [(0, 1, true), (1, -1, true), (0, 0, false), (-1, 1, false)];
