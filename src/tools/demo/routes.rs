@@ -21,8 +21,10 @@ use crate::base::dates::unix_micros;
 use crate::base::error::{Code, Error, Result};
 use crate::base::locks::lock;
 use crate::command::parse_unsigned;
+use crate::config::Configuration;
 use crate::protocol::http::{HttpRequest, HttpResponse, content_type};
 use crate::protocol::json;
+use crate::server::listen;
 use crate::tools::local_cluster::node_processes::NodeProcesses;
 use crate::web::page::page_response;
 
@@ -150,12 +152,32 @@ impl Demo {
     fn act_on_node(&self, port: u16, action: &str) -> Result<()> {
         let action = match action {
             "kill" => NodeProcesses::kill,
-            "restart" => NodeProcesses::start,
+            "restart" => {
+                self.check_port_is_available(port)?;
+                NodeProcesses::start
+            }
             "pause" => NodeProcesses::pause,
             "resume" => NodeProcesses::resume,
             _ => return Err(not_found_error("the actions are kill, restart, pause and resume")),
         };
         self.change_process(port, action)
+    }
+
+    /// Fails if another program has taken the port of a node that is down. The node would exit at
+    /// once, and give its reason only in the terminal.
+    fn check_port_is_available(&self, port: u16) -> Result<()> {
+        if self.processes.is_alive(port) {
+            return Ok(());
+        }
+
+        // The listener is dropped at once. Meanwhile, another request may have restarted the node.
+        let is_free = listen(&Configuration { port, ..self.configuration.clone() }).is_ok();
+        if is_free || self.processes.is_alive(port) {
+            return Ok(());
+        }
+        Err(Error::refused(format!(
+            "cannot listen on port {port}; stop the program that uses it, then restart the node"
+        )))
     }
 
     fn act_on_link(&self, first: u16, second: u16, action: &str) -> Result<()> {

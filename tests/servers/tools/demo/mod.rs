@@ -22,7 +22,7 @@ mod running_demo;
 mod sentences;
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
 
@@ -46,6 +46,7 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
     let old_leader = demo.leader();
     demo.post(&format!("/nodes/{old_leader}/kill"));
     http::check(demo.page_port, &format!("POST /nodes/{old_leader}/pause -> 400"));
+    assert_a_restart_is_refused_while_the_port_is_taken(&demo, old_leader);
     demo.wait_for_more_increments();
 
     let new_leader = demo.leader();
@@ -60,6 +61,13 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
     let plant = "MSET counter 1000000 counter:receipts:0 none";
     wait_until("the loss is planted", || run_client(new_leader, plant).stdout == "OK\n");
     assert!(demo.audit() >= 2 * INCREMENTS_AWAITED);
+}
+
+fn assert_a_restart_is_refused_while_the_port_is_taken(demo: &RunningDemo, port: u16) {
+    let _other_program = TcpListener::bind(("127.0.0.1", port)).unwrap();
+
+    let refusal = format!("400 …port {port}; stop the program that uses it…");
+    http::check(demo.page_port, &format!("POST /nodes/{port}/restart -> {refusal}"));
 }
 
 /// The default ports are fixed, so this runs in a network namespace.
