@@ -114,5 +114,5 @@ function countCopies(port, steps) {
     const isOwn = step.port === port && step.effect?.progress === PROGRESS.saved;
     return isOwn || (step.toPort === port && !step.isLost && step.event?.reply === "accepted");
   });
-  return { name: "on disk", ports: [...new Set(copies.map(step => step.port))] };
+  return { name: "confirmed", ports: [...new Set(copies.map(step => step.port))] };
 }

@@ -168,14 +168,15 @@ function describeReply(message, from, to) {
 
   if (reply === "granted") {
     const sentence = rpc === "pre-vote"
-      ? `${from} would: it has no working leader either, and the log of ${to} is at least as up to date `
-        + "as its own."
-      : `${from} grants its vote, and saves it to disk. It can vote for no other node in term ${term}.`;
+      ? `${from} would vote for ${to}: it has no working leader either, and the log of ${to} is at least as `
+        + "up to date as its own."
+      : `${from} votes for ${to}, and saves that to disk. It can vote for no other node in term ${term}.`;
     return { label: "yes", sentence };
   }
   if (reply === "denied") {
-    const answer = rpc === "pre-vote" ? "would not" : "refuses";
-    return { label: "no", sentence: `${from} ${answer}. ${explainDenial(message, from, to)}` };
+    const answer = rpc === "pre-vote" ? `would not vote for ${to}` : `refuses to vote for ${to}`;
+    const sentence = `${from} ${answer} in term ${term}. ${explainDenial(message, from, to)}`;
+    return { label: "no", sentence };
   }
   if (reply === "accepted") {
     const sentence = `${from} confirms that it has the leader's log on disk, up to entry `
