@@ -147,6 +147,10 @@ fn check_at_every_width(browser: &Browser, script: &str) {
     for width in WIDTHS {
         browser.set_viewport(width, LAPTOP_HEIGHT);
         assert_eq!(browser.run(script), json!([]), "at {width} pixels");
+
+        // On a busy machine, the script can outlast a poll's timeout. An alert then covers the page
+        // until the next poll.
+        browser.wait_until(&format!("cluster.now_us > {}", browser.eval("cluster.now_us")));
     }
 }
 
