@@ -82,8 +82,8 @@ impl ServerKind {
 pub enum Shape {
     /// A large database, two small ones, and three with a single key.
     Uneven,
-    /// More keys than fit into one block of a backup, which has no `SELECT`. With this store, they
-    /// also exceed a page, a group and a batch.
+    /// More keys than fit into one block of a backup, which has no `SELECT`. Between this store
+    /// and a mock, they also exceed a page, a group and a batch.
     OnlyDatabaseZero,
     OnlyAnotherDatabase,
     /// A few values that together exceed the size of a block.
@@ -159,6 +159,7 @@ impl Case {
     fn choose_database_sizes(&self, random: &mut Random) -> Vec<(u8, usize)> {
         // This store needs hundreds of keys for several short pages. The mock's are even shorter.
         let has_store = self.source == ServerKind::Store || self.target == ServerKind::Store;
+        let has_mock = !self.source.is_real() || !self.target.is_real();
         let many = if has_store { 220 } else { 30 };
         let (large_database, small_database) = pick(random, &[(0, 12), (12, 0)]);
 
@@ -166,7 +167,7 @@ impl Case {
             Shape::Uneven => {
                 vec![(large_database, many), (small_database, 8), (1, 8), (3, 1), (7, 1), (15, 1)]
             }
-            Shape::OnlyDatabaseZero if has_store => vec![(0, PAGE_KEYS + 50)],
+            Shape::OnlyDatabaseZero if has_store && has_mock => vec![(0, PAGE_KEYS + 50)],
             Shape::OnlyDatabaseZero => vec![(0, 120)],
             Shape::OnlyAnotherDatabase => vec![(3, 10)],
             Shape::LargeValues => vec![(0, 4)],

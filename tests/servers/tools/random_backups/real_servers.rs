@@ -154,13 +154,23 @@ fn move_slot_to_first_master(masters: &[RedisMaster], owner: usize, slot: &str) 
     else {
         panic!("the reply to GETKEYSINSLOT is not an array");
     };
+    let names: Vec<Vec<u8>> = names.into_iter().filter_map(Response::value).collect();
+    let mut original = read_contents(source.port());
+    original.retain(|(_database, name), _| names.contains(name));
+
     let mut migrate =
         parse_request(&format!("MIGRATE 127.0.0.1 {} '' 0 60000 KEYS", target.port()));
-    migrate.extend(names.into_iter().filter_map(Response::value));
+    migrate.extend(names);
     assert_eq!(Upstream::connect(source.port()).request(migrate), ok_reply());
 
     for master in masters {
         master.request(&format!("CLUSTER SETSLOT {slot} NODE {target_id}"));
+    }
+
+    // `MIGRATE` sends a time to live, so each expiry time has moved by the time in transit.
+    let mut upstream = Upstream::connect(target.port());
+    for ((_database, name), stored) in &original {
+        assert_eq!(upstream.request(make_set_request(name, stored)), ok_reply());
     }
 }
 
