@@ -50,6 +50,8 @@ jobs:
           # Some checks build earlier versions.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # When .ci/bare clones the checkout, Git checks the owner of this path instead.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE/.git"
       - run: rustup component add rustfmt clippy
       - uses: actions/cache@v5
         with:
