@@ -131,8 +131,25 @@ impl Relay {
         Some(reservation)
     }
 
+    /// Whether the reply to a pre-vote of `candidate` has to wait for a relayed script.
+    ///
+    /// It has to if the pre-vote may be the notice of a leader that has resigned. But a leader
+    /// resigns only if the others are a majority without it. If they are not, the pre-vote is a
+    /// real one, and must not wait: the script may itself be waiting for that election.
+    pub(crate) fn must_delay_pre_vote(&self, candidate: NodeId) -> bool {
+        if !self.is_in_flight_to(candidate) {
+            return false;
+        }
+
+        let mut others = self.links.connected_ids();
+        others.remove(&candidate);
+        self.driver.inspect_replica(|replica| {
+            replica.members().has_majority(|id| id == replica.id() || others.contains(&id))
+        })
+    }
+
     /// Whether this node has sent `leader` a script that is unanswered, or is about to.
-    pub(crate) fn is_in_flight_to(&self, leader: NodeId) -> bool {
+    fn is_in_flight_to(&self, leader: NodeId) -> bool {
         lock(&self.pool).reserved_for.contains(&leader)
     }
 

@@ -211,10 +211,24 @@ fn a_script_stays_on_the_follower_if_the_server_is_full_too_old_or_not_the_leade
 #[test]
 fn a_follower_replies_to_the_notice_only_when_its_relayed_script_has_ended() {
     let Scene { follower, relay, .. } = Scene::with_relayed_script(&[]);
+    let _link_to_other_follower = TestLink::connect(&follower, 3);
     let notice = RequestVote { term: 3, kind: VoteKind::PreVote, last_log: LOG_START };
 
     assert!(follower.request(LEADER_ID, PeerRequest::Vote(notice)).is_err());
 
     drop(relay);
     wait_for("the reply", || follower.request(LEADER_ID, PeerRequest::Vote(notice)).ok());
+}
+
+/// Node 3 is down, so the script cannot commit until the former leader is elected again.
+#[test]
+fn a_relayed_script_does_not_delay_an_election_that_needs_the_former_leader() {
+    let scene = Scene::with_relayed_script(&[]);
+    let last_log = EntryId { index: CONFLICT_INDEX, term: FOLLOWER_TERM };
+    let pre_vote = RequestVote { term: 3, kind: VoteKind::PreVote, last_log };
+
+    scene.follower.request(LEADER_ID, PeerRequest::Vote(pre_vote)).expect("a reply");
+
+    assert!(!scene.connection.is_finished(), "the reply has waited for the script");
+    drop(scene.relay);
 }
