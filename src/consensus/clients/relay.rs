@@ -40,7 +40,7 @@ use crate::consensus::links::Links;
 use crate::consensus::report::unavailable::Refusals;
 use crate::protocol::ReplyFormat;
 
-/// How many scripts a node relays at once. Each takes one of the leader's `--max-connections`.
+/// The most scripts that a node relays at once. [`choose_pool_size`] may allow fewer.
 const CONNECTIONS_MAX: usize = 64;
 
 /// A script for the leader, with the settings of its client's connection.
@@ -100,16 +100,14 @@ impl Relay {
         refusals: Arc<Refusals>,
         configuration: &Configuration,
     ) -> Self {
-        // Of the file descriptors that clients cannot take, leave most to the log and the links.
         let files_max = open_files_max().unwrap_or(usize::MAX);
-        let spare_files = files_max.saturating_sub(configuration.connections_max);
 
         Relay {
             driver,
             links,
             refusals,
             configuration: configuration.clone(),
-            connections_max: (spare_files / 4).clamp(1, CONNECTIONS_MAX),
+            connections_max: choose_pool_size(configuration.connections_max, files_max),
             pool: Mutex::default(),
             reservation_ended: Condvar::new(),
         }
@@ -233,9 +231,35 @@ impl Drop for Reservation<'_> {
     }
 }
 
+/// Returns how many connections a node may keep to its leader, given its own `--max-connections`
+/// and its limit on open files.
+fn choose_pool_size(clients_max: usize, files_max: usize) -> usize {
+    // Even an idle connection counts towards the leader's `--max-connections`, which is normally
+    // the same as this node's. The followers together must leave room for the leader's clients.
+    let share_of_leader = clients_max / 10;
+
+    // Of the file descriptors that clients cannot take, leave most to the log and the links.
+    let share_of_files = files_max.saturating_sub(clients_max) / 4;
+
+    share_of_leader.min(share_of_files).clamp(1, CONNECTIONS_MAX)
+}
+
 /// Returns the code and the message of `reply`, if it is an error.
 fn parse_error(reply: &[u8]) -> Option<(Code, &str)> {
     let line = str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
     let (prefix, message) = line.trim_end().split_once(' ')?;
     Some((Code::from_resp_prefix(prefix), message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn four_followers_leave_most_of_the_leaders_connections_to_its_clients() {
+        for clients_max in [10, 100, 256, 10_000] {
+            let relayed = 4 * choose_pool_size(clients_max, usize::MAX);
+            assert!((1..clients_max / 2).contains(&relayed), "{relayed} of {clients_max}");
+        }
+    }
 }
