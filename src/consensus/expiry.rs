@@ -10,9 +10,8 @@
 //!
 //! # What is left out
 //!
-//! A shard is not split between commits, even if it exceeds the limits here by itself. So the
-//! further expiry falls behind the clients, the more each commit deletes, up to the limit of
-//! [`KeyValueStore::expired`].
+//! A shard is not split between commits. If one shard has more expired keys than the targets here,
+//! only the limit of [`KeyValueStore::expired`] bounds its commit.
 
 use std::ops::Range;
 

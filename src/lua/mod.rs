@@ -216,7 +216,7 @@ fn try_run(
         return run.result.map(Some);
     }
 
-    // An error of the server promises that nothing was changed.
+    // The error for a limit comes from the server, and so promises that nothing was changed.
     if run.has_hit_limit {
         transaction.discard_writes();
     }

@@ -15,8 +15,9 @@
 //! - **A connection's writes stay in order.** B sends the script once the connection's earlier
 //!   writes are committed. If no reply comes, A may still run the script at any time, and no later
 //!   write could be sure to follow it. So B executes nothing more for that client's connection.
-//! - **A leader that is stopped answers the script first.** B does not reply to its notice while a
-//!   [`Reservation`] for it exists: see [`crate::consensus::departure`].
+//! - **A leader that is stopped answers the script first.** A announces that it has resigned, and
+//!   stays until B replies. B delays that reply while it has a [`Reservation`] for A: see
+//!   [`crate::consensus::departure`].
 //!
 //! # What is left out
 //!
@@ -89,7 +90,8 @@ struct Pool {
 pub(crate) struct Reservation<'r> {
     relay: &'r Relay,
     leader: NodeId,
-    /// Returns to the pool, so it is taken out of here while a request is unanswered.
+    /// Goes back to the pool when the reservation is dropped. This is `None` while a request is
+    /// unanswered, so that after an error no other client can get the late reply.
     connection: Option<RelayConnection>,
 }
 
@@ -151,7 +153,8 @@ impl Relay {
         lock(&self.pool).reserved_for.contains(&leader)
     }
 
-    /// Waits until fewer than `connections_max` scripts are being relayed.
+    /// Waits until fewer than `connections_max` scripts are being relayed. Returns `None` if that
+    /// takes longer than `--request-timeout`.
     fn reserve(&self, leader: NodeId) -> Option<Reservation<'_>> {
         let (mut pool, wait) = unpoisoned(self.reservation_ended.wait_timeout_while(
             lock(&self.pool),
@@ -190,8 +193,8 @@ impl Reservation<'_> {
 
     /// Sends the script, and waits for the leader's reply.
     pub(crate) fn run_script(mut self, request: &RelayRequest) -> RelayOutcome {
-        // A leader's notice first makes this node forget that leader, and then waits for the
-        // reservations. So either this check fails, or the leader stays until it has replied.
+        // When a leader resigns, this node first forgets it, and then keeps it from exiting until
+        // the reservations have ended. So either this check fails, or the script gets its reply.
         if self.relay.driver.known_leader() != Some(self.leader) {
             return RelayOutcome::NotRun;
         }
@@ -204,7 +207,8 @@ impl Reservation<'_> {
         };
         self.connection = Some(connection);
 
-        // A script cannot return an error that passes for the leader's promise: see `crate::lua`.
+        // The promise that nothing was changed can be trusted. If a script returns those words
+        // itself, the leader alters them: see `ScriptReply::error`.
         match parse_error(&reply) {
             Some((Code::ClusterDown, message)) if promises_no_change(message) => {
                 RelayOutcome::NotRun

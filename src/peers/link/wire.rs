@@ -108,7 +108,8 @@ impl PeerConnection {
         let mut replies = Replies::new(requests);
         let mut unsent = self.write_some(&bytes)?;
         while !unsent.is_empty() {
-            // The send buffer is full. Find out whether the peer is slow or dead.
+            // The send buffer is full. Read what has arrived: it shows that the peer is alive, and
+            // the peer may take no more requests until it has sent its replies.
             while !replies.is_complete() && self.is_readable() {
                 self.reader.get_ref().stream.set_nonblocking(false)?;
                 self.read_reply_or_progress(&mut replies)?;
