@@ -141,18 +141,31 @@ pub fn fetch(server: &Server, text: &str) -> Response {
     request(&mut server.connect(), text)
 }
 
-/// Runs a [transcript](super::transcript) of [`request`]s, each on a new connection.
-///
-/// An expected response is either a status code alone, or a pattern for the [`Response::summary`]
-/// without its final newline.
+/// Runs a [transcript](super::transcript) of [`request`]s. Like a browser or a proxy, it reuses its
+/// connection until the server announces that it closes it.
 #[track_caller]
 pub fn check(port: u16, transcript: &str) {
-    for (text, expected) in transcript_steps(transcript) {
-        let response = request(&mut RawConnection::connect(port), text);
-        let summary = response.summary();
-        let summary = summary.strip_suffix('\n').unwrap_or(&summary);
+    let mut open_connection = None;
 
-        let matches = expected == response.status.to_string() || is_like(summary, expected);
-        assert!(matches, "{text} -> {summary:.500}\nexpected: {expected}");
+    for (text, expected) in transcript_steps(transcript) {
+        let connection = open_connection.get_or_insert_with(|| RawConnection::connect(port));
+        let response = check_request(connection, text, expected);
+
+        if response.header("Connection") == Some("close") {
+            open_connection = None;
+        }
     }
+}
+
+/// Sends a [`request`], and checks its response. `expected` is either a status code alone, or a
+/// pattern for the [`Response::summary`] without its final newline.
+#[track_caller]
+pub fn check_request(connection: &mut RawConnection, text: &str, expected: &str) -> Response {
+    let response = request(connection, text);
+    let summary = response.summary();
+    let summary = summary.strip_suffix('\n').unwrap_or(&summary);
+
+    let matches = expected == response.status.to_string() || is_like(summary, expected);
+    assert!(matches, "{text} -> {summary:.500}\nexpected: {expected}");
+    response
 }

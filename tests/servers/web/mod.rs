@@ -6,6 +6,7 @@
 //!   `conditional_writes.rs`.
 //! - A long poll misses no change, and ends when no change can arrive: `long_polls.rs`.
 //! - The server never mistakes where a request ends: `framing.rs`.
+//! - The options of a request never affect the next one on its connection: `keep_alive.rs`.
 //! - Other web sites, and clients without the password, cannot reach the data: `access.rs`.
 //! - The probes and the status tell whether a node can serve, and if not, why: `health.rs`.
 //! - A node forwards requests to its peers, and cuts and heals its links to them: `peers.rs`.
@@ -21,6 +22,7 @@ mod conditional_writes;
 mod counter;
 mod framing;
 mod health;
+mod keep_alive;
 mod keys;
 mod long_polls;
 mod page;
