@@ -282,6 +282,7 @@ scripts! {
     member_away: "09_member_away.txt",
     removed_member: "10_removed_member.txt",
     late_delete: "11_late_delete.txt",
+    round_across_views: "12_round_across_views.txt",
 }
 
 #[test]
