@@ -30,7 +30,7 @@ use crate::raft::Replica;
 const TICK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// How long records may wait without the disk making any progress, before it counts as failed.
-const DISK_STALL_TIMEOUT_MS: u64 = 5_000;
+pub(super) const DISK_STALL_TIMEOUT_MS: u64 = 5_000;
 
 /// The state of the thread `raft`.
 pub(super) struct Ticker {

@@ -411,6 +411,17 @@ mod tests {
         }
     }
 
+    /// The leader's disk can fail between appending a write and replying.
+    #[test]
+    fn an_error_from_the_leader_leaves_the_outcome_of_a_write_unknown() {
+        let queue = ForwardQueue::default();
+        let completion = queue.push(&write(b"a", 1));
+
+        assert!(queue.take_batch().handle_reply(PeerReply::Error("read-only".into())).is_err());
+
+        assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
+    }
+
     #[test]
     fn rejected_requests_leave_the_queue_and_are_safe_to_retry() {
         let queue = ForwardQueue::default();

@@ -316,6 +316,16 @@ mod tests {
     }
 
     #[test]
+    fn a_hash_collision_does_not_bring_back_a_value_from_before_a_flushall() {
+        let before = build_entry(&[put(b"a", b"1")], EntryId::default());
+        let after = build_entry(&[Mutation::FlushAll, put(b"b", b"2")], EntryId::default());
+        let records = [before.records, after.records].concat();
+
+        assert_eq!(scan_for_record(b"a", &records), None);
+        assert!(scan_for_record(b"b", &records).is_some());
+    }
+
+    #[test]
     fn assigning_versions_later_gives_the_same_records() {
         let mutations = [put(b"a", b"1"), put(b"a", b"2"), put(b"b", b"")];
         let id = EntryId { index: 7, term: 3 };

@@ -7,6 +7,8 @@
 use super::clients::{finish, set_request, write};
 use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
 use super::*;
+use crate::base::locks::lock;
+use crate::consensus::ticker::DISK_STALL_TIMEOUT_MS;
 use crate::raft::{Replica, RequestVoteReply};
 
 /// Returns what the node recovers after each of several ways in which the power could fail now.
@@ -160,5 +162,27 @@ fn the_commit_index_is_recorded_only_if_commits_are_final() {
         node.consensus.driver.seal_and_persist();
 
         assert_eq!(TestNode::start(&disk).recovered.commit_index, recorded, "{policy:?}");
+    }
+}
+
+/// A hanging fsync returns no error, so only the time shows that the disk has failed.
+#[test]
+fn a_leader_steps_down_if_its_disk_makes_no_progress_but_not_if_it_is_idle() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let driver = &leader.consensus.driver;
+    let mut ticker = leader.consensus.new_ticker();
+    ticker.update_disk_health();
+
+    for has_unwritten_entry in [false, true] {
+        if has_unwritten_entry {
+            leader.consensus.new_batch().write(&set_request(b"k")).expect("the node leads");
+            driver.with_store_replica(|store_replica| store_replica.seal_open_entry());
+        }
+
+        let later_ms = driver.now_ms() + DISK_STALL_TIMEOUT_MS + 1;
+        *lock(&driver.manual_time_ms) = Some(later_ms);
+        ticker.update_disk_health();
+
+        assert_eq!(driver.is_ready_leader(), !has_unwritten_entry);
     }
 }

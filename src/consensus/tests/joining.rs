@@ -81,3 +81,14 @@ fn a_member_names_its_state_transfer_instead_of_blaming_the_leader() {
 
     assert!(readiness(&follower).contains("state transfer"), "{}", readiness(&follower));
 }
+
+/// Otherwise `export --stale` would take the node's empty store for a copy of the data.
+#[test]
+fn a_new_node_refuses_even_stale_reads() {
+    let node = node_reached_by_leader();
+    let allow_stale = true;
+    node.consensus.new_batch().prepare_read(allow_stale).expect_err("the node has no cluster");
+
+    node.append(&append_request(1, LOG_START, 1, &[first_entry(1)])).expect("accepted");
+    node.consensus.new_batch().prepare_read(allow_stale).expect("the node has joined");
+}

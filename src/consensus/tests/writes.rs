@@ -7,6 +7,7 @@ use super::links::{FOLLOWER_TERM, commit_all, depose, elect, elected_leader, fol
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::consensus::state_machine::request::AtomicRequest;
+use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 
 #[test]
 fn a_leader_holds_back_a_write_until_it_is_committed() {
@@ -216,4 +217,21 @@ fn a_write_does_not_overtake_one_that_was_buffered_before_an_election() {
 
     node.consensus.applier.apply_entries();
     assert_eq!(contents_of(node.consensus.applier.store())["k"], b"second");
+}
+
+/// Taken for an abort, the leader's error would make the client try the same request again.
+#[test]
+fn a_follower_passes_on_the_error_with_which_the_leader_has_evaluated_a_write() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    let client = start_forwarded_write(&follower);
+
+    link.receive();
+    link.reply(PeerReply::Forward(ForwardReply {
+        term: FOLLOWER_TERM,
+        appended: Some(AppendedRange { first_index: 2, last_index: 2 }),
+        results: vec![OpResult::Error("too large".into())],
+        ..ForwardReply::default()
+    }));
+
+    assert_fails_with(client.result(), "too large");
 }

@@ -185,6 +185,9 @@ fn a_truncated_or_corrupt_snapshot_is_refused() {
         let corrupt = ModelDisk::with_files(&[(name, &changed)]);
         assert!(recover_values(&corrupt).is_err(), "corrupt at {offset}");
     }
+
+    let extended = ModelDisk::with_files(&[(name, &[&bytes[..], b"more"].concat())]);
+    assert!(recover_values(&extended).is_err(), "the snapshot goes on after its last frame");
 }
 
 #[test]
