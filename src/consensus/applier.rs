@@ -24,7 +24,7 @@ use crate::store::KeyValueStore;
 use crate::store::record::decode_all;
 
 /// How many bytes of entries are applied before the replica is told of the progress.
-const APPLY_BATCH_BYTES: usize = 1024 * 1024;
+pub(super) const APPLY_BATCH_BYTES: usize = 1024 * 1024;
 
 /// The number of `PEER MERGE` and `PEER INSTALL` requests at some moment. If two epochs are equal,
 /// no transfer has changed the store in between.

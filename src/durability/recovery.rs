@@ -131,7 +131,7 @@ fn replay_raft_batch(
 }
 
 /// Merges batches into a store, from several threads and in any order.
-struct BatchMerger<'s> {
+pub(super) struct BatchMerger<'s> {
     store: &'s KeyValueStore,
     /// The highest timestamp seen so far.
     max_timestamp: AtomicU64,
@@ -141,11 +141,11 @@ struct BatchMerger<'s> {
 }
 
 impl<'s> BatchMerger<'s> {
-    fn new(store: &'s KeyValueStore) -> Self {
+    pub(super) fn new(store: &'s KeyValueStore) -> Self {
         BatchMerger { store, max_timestamp: AtomicU64::new(0), deferred_updates: Mutex::default() }
     }
 
-    fn merge(&self, batch: &RecordBatch) -> Result<()> {
+    pub(super) fn merge(&self, batch: &RecordBatch) -> Result<()> {
         for update in self.store.decode_for_merge(&batch.records) {
             let update = update.map_err(|error| unknown_record_error(batch, &error))?;
 
@@ -159,7 +159,7 @@ impl<'s> BatchMerger<'s> {
     }
 
     /// Applies the deferred updates, and returns the highest timestamp of all records.
-    fn finish(self) -> Timestamp {
+    pub(super) fn finish(self) -> Timestamp {
         // If a value is still missing now, it has been deleted or lost, and the update is dropped.
         for update in decode_log(&lock(&self.deferred_updates)).flatten() {
             self.store.merge_update(&update, skip_logging);

@@ -188,6 +188,16 @@ mod tests {
     }
 
     #[test]
+    fn a_chunk_of_long_keys_ends_early_but_not_between_keys_with_the_same_cursor() {
+        let key = vec![b'k'; CHUNK_BYTES_MAX / 2];
+        let candidates = [1, 2, 2, 3].map(|cursor| Candidate { cursor, key: &key });
+
+        let cursors: Vec<u64> = copy_keys(&candidates).iter().map(|(cursor, _)| *cursor).collect();
+
+        assert_eq!(cursors, [1, 2, 2]);
+    }
+
+    #[test]
     fn a_cursor_beyond_the_end_ends_the_scan() {
         let store = KeyValueStore::new();
         put(&store, "key");

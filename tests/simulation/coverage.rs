@@ -3,8 +3,8 @@
 //! "No delete is undone after a tombstone is dropped" holds trivially if no run ever drops a
 //! tombstone, and a small change to a timeout could cause that without anyone noticing. So the
 //! simulations count such events, and a test with many seeds fails if one of them never occurs.
-//! The groups `JOINING` and `OUTAGES` have schedules that aim at their events, so even the few
-//! seeds of a debug build must reach those.
+//! The groups `JOINING`, `OUTAGES` and `…_SIZE_LIMITS` have schedules that aim at their events, so
+//! even the few seeds of a debug build must reach those.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,9 @@ events! {
 
     EVENTUAL: RestartWithData, RestartEmpty, PowerLossLostWrites, BackupRestored, NodeForgotten,
         NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone, TombstoneDropped, ClockSetForward,
-        ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, QueueOverflowed, BatchFull,
-        LargeRecordSent, VersionListPaginated, WaitConfirmed;
+        ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, QueueOverflowed,
+        WaitConfirmed;
+    EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated;
     EXPIRY_UPDATES: ValueMissing, BatchRefused;
     TWO_CLUSTERS: DirectoryCopied;
     JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
@@ -43,6 +44,7 @@ events! {
         WatchedKeyOverwritten, Flushed, WriteForwarded, ReadForwarded, ForwardInterrupted,
         ForwardRefused, ForwardResubmitted, ForwardTimedOutInQueue, SiteLostPower, NewClusterForced,
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped;
+    RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
 }
 
 /// How often each event has occurred, in one run or in several.

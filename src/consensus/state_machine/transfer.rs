@@ -33,7 +33,7 @@ use crate::store::record::Record;
 use crate::store::version::Version;
 
 /// The size limit for the records of one MERGE. [`BatchSizer`] lowers it on a slow connection.
-const BATCH_BYTES_MAX: usize = 1024 * 1024;
+pub(in crate::consensus) const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 /// The version of a delete in a transfer. It is higher than that of any log entry, so the delete
 /// removes whatever the follower has. If that value was written after the base, the log will bring

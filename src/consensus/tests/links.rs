@@ -171,10 +171,15 @@ impl TestLink {
         self.report_result(index, OpResult::Null);
     }
 
-    fn report_result(&mut self, index: Index, result: OpResult) {
+    pub(super) fn report_result(&mut self, index: Index, result: OpResult) {
+        self.report_range(AppendedRange { first_index: index, last_index: index }, result);
+    }
+
+    /// Replies to the forwarded write in flight that it is in one of the entries of `range`.
+    pub(super) fn report_range(&mut self, range: AppendedRange, result: OpResult) {
         self.reply(PeerReply::Forward(ForwardReply {
             term: FOLLOWER_TERM,
-            appended: Some(AppendedRange { first_index: index, last_index: index }),
+            appended: Some(range),
             results: vec![result],
             ..ForwardReply::default()
         }));

@@ -7,7 +7,6 @@ use super::links::{FOLLOWER_TERM, commit_all, depose, elect, elected_leader, fol
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::consensus::state_machine::request::AtomicRequest;
-use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 
 #[test]
 fn a_leader_holds_back_a_write_until_it_is_committed() {
@@ -226,12 +225,7 @@ fn a_follower_passes_on_the_error_with_which_the_leader_has_evaluated_a_write() 
     let client = start_forwarded_write(&follower);
 
     link.receive();
-    link.reply(PeerReply::Forward(ForwardReply {
-        term: FOLLOWER_TERM,
-        appended: Some(AppendedRange { first_index: 2, last_index: 2 }),
-        results: vec![OpResult::Error("too large".into())],
-        ..ForwardReply::default()
-    }));
+    link.report_result(2, OpResult::Error("too large".into()));
 
     assert_fails_with(client.result(), "too large");
 }

@@ -20,11 +20,11 @@ use crate::store::KeyValueStore;
 use crate::store::prefetch::PREFETCH_KEYS_MAX;
 
 /// A record above this size is deferred.
-const LARGE_RECORD_BYTES: usize = 64 * 1024;
+pub(super) const LARGE_RECORD_BYTES: usize = 64 * 1024;
 
 /// With this many deferred keys, the builder stops draining the queue. This bounds both the memory
 /// of the list and the cost of searching it.
-const DEFERRED_KEYS_MAX: usize = 1_024;
+pub(super) const DEFERRED_KEYS_MAX: usize = 1_024;
 
 /// A key that has left the queue, but whose record has not been sent yet.
 #[derive(Debug)]

@@ -211,6 +211,22 @@ fn the_port_comes_from_the_environment_too() {
     assert_like(output.stdout, format!("…port {port}…"));
 }
 
+/// One `DEL` has at most 1 MiB of keys.
+#[test]
+fn a_page_of_long_keys_is_deleted_in_several_requests() {
+    const KEY_COUNT: usize = 20;
+    const PADDING_BYTES: usize = 60_000;
+
+    let server = Server::start(&[]);
+    let mut connection = server.connect();
+    for number in 0..KEY_COUNT {
+        connection.set(format!("k{number}{}", ".".repeat(PADDING_BYTES)), "v");
+    }
+
+    delete_prefix(&server, "", "k").expect(0, &format!("{KEY_COUNT}\n"), "");
+    connection.check("DBSIZE -> :0");
+}
+
 /// Returns a command that runs `kvstore client` with `args`, and names `server` as `host:port`.
 fn command_for(server: &Server, args: &str) -> Command {
     kvstore(format!("client localhost:{} {args}", server.port))

@@ -4,8 +4,8 @@
 use kvstore::store::databases::stored_key;
 
 use crate::common::{
-    Node, RaftCluster, Server, WAIT_TIMEOUT, assert_like, encode_pipeline, http, start_in_memory,
-    test_cases, wait_until, wait_until_ready,
+    Node, RaftCluster, Server, WAIT_TIMEOUT, assert_like, encode_pipeline, http, put_all, put_keys,
+    start_in_memory, test_cases, wait_until, wait_until_ready,
 };
 
 #[test]
@@ -40,6 +40,33 @@ fn each_database_lists_counts_and_flushes_its_own_keys() {
         "SELECT 16             -> -ERR DB index is out of range
          SET d 4; RESET; GET d -> +OK; +RESET; nil",
     );
+}
+
+/// While another database has keys, `FLUSHDB` lists and deletes about 10,000 keys at a time.
+#[test]
+fn flushdb_deletes_more_keys_than_fit_into_one_step() {
+    const KEY_COUNT: usize = 11_000;
+
+    let server = Server::start(&[]);
+    let mut other = server.connect();
+    other.check("SELECT 1; SET k v -> +OK; +OK");
+    put_keys(&server, KEY_COUNT, 1);
+
+    server.connect().check(&format!("DBSIZE; FLUSHDB; DBSIZE -> :{KEY_COUNT}; +OK; :0"));
+    other.check("GET k -> 'v'");
+}
+
+/// The count goes through the database about 1,000 keys at a time.
+#[test]
+fn the_keys_of_a_hash_slot_are_counted_across_pages() {
+    const KEY_COUNT: usize = 1_500;
+
+    let server = Server::start(&["--redis-cluster"]);
+    put_all(&server, (0..KEY_COUNT).map(|number| format!("{{tag}}{number} v")));
+
+    let mut connection = server.connect();
+    let slot = connection.query("CLUSTER KEYSLOT tag").replace(':', "");
+    connection.check(&format!("CLUSTER COUNTKEYSINSLOT {slot} -> :{KEY_COUNT}"));
 }
 
 #[test]

@@ -46,6 +46,22 @@ fn keys_are_listed_in_pages() {
     assert_eq!(page["paths"][0], "/keys/%FF%22");
 }
 
+/// A page ends when its keys have 1 MiB.
+#[test]
+fn long_keys_are_listed_in_smaller_pages() {
+    const KEY_COUNT: usize = 20;
+    const PADDING_BYTES: usize = 60_000;
+
+    let (server, mut connection) = start_and_connect(&[]);
+    for number in 0..KEY_COUNT {
+        connection.set(format!("{number}{}", "k".repeat(PADDING_BYTES)), "v");
+    }
+
+    let listing = list_keys(&server, "");
+    assert_eq!(listing.keys.len(), KEY_COUNT);
+    assert_eq!(listing.page_count, 2);
+}
+
 #[test]
 fn invalid_requests_get_a_status_and_a_reason() {
     let server = Server::start(&[]);

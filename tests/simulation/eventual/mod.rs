@@ -68,7 +68,8 @@ use std::collections::BTreeSet;
 use kvstore::store::digest::{bucket_of, key_hash, shard_of};
 
 use crate::coverage::{
-    Coverage, EVENTUAL, EXPIRY_UPDATES, JOINING, NETWORK, OUTAGES, TWO_CLUSTERS,
+    Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS, EXPIRY_UPDATES, JOINING, NETWORK, OUTAGES,
+    TWO_CLUSTERS,
 };
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
@@ -86,6 +87,7 @@ fn clusters_converge_through_any_faults() {
     let coverage = assert_seeds_pass(first_seeds(3, 4_000), &simulate_random_faults);
     coverage.assert_covers(NETWORK, 1_000);
     coverage.assert_covers(EVENTUAL, 1_000);
+    coverage.assert_covers(EVENTUAL_SIZE_LIMITS, 3);
 }
 
 #[test]

@@ -12,6 +12,9 @@ use crate::coverage::Event;
 /// How many steps a newly founded cluster gets to add its members before the faults begin.
 const FOUNDING_STEPS: u64 = 300;
 
+/// Two values of this size fit into an entry or a message, but three do not.
+const LARGE_VALUE_BYTES: usize = 400 * 1024;
+
 /// Runs a cluster through random faults, and checks it.
 pub fn random_faults(cluster: &mut Cluster) {
     cluster.degrade_network();
@@ -33,6 +36,13 @@ pub fn random_faults(cluster: &mut Cluster) {
 
     cluster.abandon_calls();
     cluster.clients.check_linearizability();
+}
+
+/// Like [`random_faults`], but the nodes have to split their work between entries and messages.
+pub fn random_faults_with_large_values(cluster: &mut Cluster) {
+    cluster.clients.padding = vec![0; LARGE_VALUE_BYTES];
+    cluster.clients.share_a_follower = true;
+    random_faults(cluster);
 }
 
 /// Draws the settings of this run, and starts its first nodes.

@@ -23,12 +23,12 @@ pub const KEYS: [&str; 3] = ["a", "b", "c"];
 /// A put of `value`, or a delete if there is none.
 struct Write {
     key: &'static str,
-    value: Option<[u8; 8]>,
+    value: Option<Vec<u8>>,
 }
 
 /// Returns the number that a stored value stands for.
 pub fn decode_value(bytes: &[u8]) -> Value {
-    Value::from_le_bytes(bytes.try_into().expect("a value has 8 bytes"))
+    Value::from_le_bytes(*bytes.first_chunk().expect("a value starts with its number"))
 }
 
 impl Cluster {
@@ -75,7 +75,11 @@ impl Cluster {
             return None;
         }
 
-        let any_server = self.net.pick(&servers);
+        let follower = servers.iter().find(|&&node| !self.replica(node).is_ready_leader());
+        let any_server = match follower {
+            Some(&follower) if self.clients.share_a_follower => follower,
+            _ => self.net.pick(&servers),
+        };
         let leader = servers.into_iter().find(|&node| self.replica(node).is_ready_leader());
         let prefers_leader = self.net.one_in(3);
         if prefers_leader && leader.is_some() { leader } else { Some(any_server) }
@@ -119,7 +123,9 @@ impl Cluster {
         let count = self.net.pick(&[1, 1, 1, 2]);
         let mut writes = Vec::new();
         for _ in 0..count {
-            let new_value = self.clients.next_value().to_le_bytes();
+            let mut new_value = self.clients.next_value().to_le_bytes().to_vec();
+            new_value.extend_from_slice(&self.clients.padding);
+
             let is_delete = self.net.one_in(3);
             let value = if is_delete { None } else { Some(new_value) };
             writes.push(Write { key: self.net.pick(&KEYS), value });

@@ -70,6 +70,14 @@ impl Leader {
         self.store_replica.add_to_open_entry(request, self.cluster_ms, &self.store)
     }
 
+    /// Handles a message with these encoded proposals, and without a read.
+    fn handle_forward(&mut self, proposals: &[u8]) -> ForwardReply {
+        let Leader { store_replica, store, cluster_ms } = self;
+        let wants_read = false;
+        let reply = store_replica.handle_forward(1, wants_read, proposals, *cluster_ms, store);
+        reply.expect("the proposals are valid")
+    }
+
     /// Proposes the mutations as one request, and returns their results.
     fn execute(&mut self, mutations: &[Mutation]) -> Vec<OpResult> {
         let request = AtomicRequest { wants_results: true, ..request_of(mutations) };
@@ -142,12 +150,21 @@ fn an_operation_sees_earlier_unapplied_writes() {
     let mut random = Random(1);
     let mut leader = Leader::new();
     let mut counters = Counters::new();
+    let mut limits_reached = LimitsReached::default();
 
     for step in 0..STEPS {
         match random.below(10) {
             0 => leader.apply(),
             1 => leader.commit(),
             2 | 3 => leader.store_replica.seal_open_entry(),
+            4 if random.one_in(10) => {
+                forward_large_requests(
+                    &mut leader,
+                    &mut random,
+                    &mut counters,
+                    &mut limits_reached,
+                );
+            }
             _ => {
                 let mutation_count = 1 + random.below(MUTATIONS_PER_REQUEST_MAX);
                 let (mutations, expected): (Vec<_>, Vec<_>) =
@@ -156,6 +173,85 @@ fn an_operation_sees_earlier_unapplied_writes() {
             }
         }
     }
+
+    assert!(limits_reached.full_entries > 0, "no message needed a second entry");
+    assert!(limits_reached.full_replies > 0, "every reply had room for all results");
+}
+
+/// How often the leader has had to split the work of one forwarded message.
+#[derive(Default)]
+struct LimitsReached {
+    full_entries: u64,
+    full_replies: u64,
+}
+
+/// Forwards several proposals in one message, and checks their results. Each has a random mutation,
+/// and also writes and reads a large value.
+///
+/// Like a follower, this sends a proposal again if the reply has no result for it. If the leader
+/// has executed that proposal all the same, a counter ends up too high.
+fn forward_large_requests(
+    leader: &mut Leader,
+    random: &mut Random,
+    counters: &mut Counters,
+    limits_reached: &mut LimitsReached,
+) {
+    const PROPOSAL_COUNT: usize = 4;
+
+    let value = vec![0; random.below(FORWARD_BYTES_MAX as u64) as usize];
+    let put_large = Mutation::Key(Operation::put(b"large", &value));
+    let get_large = Mutation::Key(Operation::read(b"large", ResultKind::OldValue));
+
+    let mut proposals = Vec::new();
+    let mut expected = Vec::new();
+    for _ in 0..PROPOSAL_COUNT {
+        let (mutation, result) = draw_mutation(random, counters);
+        let request = request_of(&[mutation, put_large, get_large]);
+        proposals.push(encode_proposal(&AtomicRequest { wants_results: true, ..request }));
+        expected.push(result);
+    }
+
+    let mut results = Vec::new();
+    while results.len() < PROPOSAL_COUNT {
+        let unanswered = &proposals[results.len()..];
+        let reply = leader.handle_forward(&unanswered.concat());
+
+        let appended = reply.appended.expect("the leader accepts at least one proposal");
+        limits_reached.full_entries += appended.last_index - appended.first_index;
+        if reply.results.len() < unanswered.len() {
+            limits_reached.full_replies += 1;
+        }
+
+        for result in reply.results {
+            let OpResult::List(list) = result else { panic!("the request failed: {result:?}") };
+            results.push(list[0].clone());
+        }
+    }
+    assert_eq!(results, expected);
+}
+
+/// Encodes a proposal that consists of one request.
+fn encode_proposal(request: &AtomicRequest) -> Vec<u8> {
+    let mut proposal = Proposal::default();
+    proposal.push(request);
+    proposal.bytes().to_vec()
+}
+
+#[test]
+fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_them() {
+    let mut leader = Leader::new();
+    let value = vec![0; UNAPPLIED_BYTES_MAX];
+    leader.execute(&[Mutation::Key(Operation::put(b"large", &value))]);
+    leader.commit();
+    let increment = encode_proposal(&request_of(&[INCREMENT]));
+
+    let declined = leader.handle_forward(&increment);
+    assert_eq!(declined.appended, None);
+    assert_eq!(declined.results, []);
+
+    leader.apply();
+    assert_eq!(leader.handle_forward(&increment).results.len(), 1);
+    assert_eq!(leader.unapplied_value(), Some(&b"1"[..]));
 }
 
 #[test]
@@ -318,12 +414,10 @@ fn a_forward_reply_names_the_first_and_the_last_entry_of_its_requests() {
     proposal.push(&request_of(&[PUT_1]));
     proposal.push(&request_of(&[Mutation::Key(Operation::put(KEY, &value))]));
 
-    let Leader { mut store_replica, store, cluster_ms } = Leader::new();
-    let first_index = store_replica.last_index_with_open() + 1;
-    let wants_read = false;
-    let reply = store_replica.handle_forward(1, wants_read, proposal.bytes(), cluster_ms, &store);
+    let mut leader = Leader::new();
+    let first_index = leader.store_replica.last_index_with_open() + 1;
+    let appended = leader.handle_forward(proposal.bytes()).appended;
 
-    let appended = reply.expect("the proposal is valid").appended;
     assert_eq!(appended, Some(AppendedRange { first_index, last_index: first_index + 1 }));
 }
 
