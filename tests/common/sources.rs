@@ -1,7 +1,7 @@
 //! Finds and reads the files of the repository, for the tests that check the source itself.
 //!
 //! A student's notes and experiments are not part of the project, so only the files that Git tracks
-//! are found. To have a new file checked, `git add` it.
+//! are judged. To have a new file checked, `git add` it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,22 +33,25 @@ fn ask_git_for_files() -> Option<BTreeSet<PathBuf>> {
     is_clone.then_some(files)
 }
 
-/// Returns whether Git tracks a file. If Git cannot tell, every file counts as tracked.
-fn is_tracked(path: &Path) -> bool {
-    tracked_files().is_none_or(|files| files.contains(path))
+/// Like [`find_files_on_disk`], but leaves out untracked files, if Git can tell which those are.
+pub fn find_files(directory: impl AsRef<Path>, suffixes: &[&str]) -> Vec<PathBuf> {
+    let mut files = find_files_on_disk(directory, suffixes);
+    if let Some(tracked) = tracked_files() {
+        files.retain(|path| tracked.contains(path));
+    }
+    files
 }
 
-/// Returns the tracked files at any depth in `directory` whose paths end with one of `suffixes`.
+/// Returns all files in `directory` and its subdirectories whose paths end with one of `suffixes`.
 /// A relative `directory` starts at the root of the repository.
-pub fn find_files(directory: impl AsRef<Path>, suffixes: &[&str]) -> Vec<PathBuf> {
+pub fn find_files_on_disk(directory: impl AsRef<Path>, suffixes: &[&str]) -> Vec<PathBuf> {
     let mut files = Vec::new();
 
     for entry in fs::read_dir(repository().join(directory)).expect("a readable directory") {
         let path = entry.expect("a readable directory entry").path();
-        let has_suffix = suffixes.iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
         if path.is_dir() {
-            files.extend(find_files(path, suffixes));
-        } else if has_suffix && is_tracked(&path) {
+            files.extend(find_files_on_disk(path, suffixes));
+        } else if suffixes.iter().any(|suffix| path.to_string_lossy().ends_with(suffix)) {
             files.push(path);
         }
     }
