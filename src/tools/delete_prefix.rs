@@ -7,7 +7,7 @@
 //! The deletion is not atomic. A key that is created while it runs may survive.
 
 use super::backup::export::completeness::check_fully_synced;
-use super::backup::export::reader::{INITIAL_CURSOR, PAGE_KEYS, scan_keys};
+use super::backup::export::reader::{INITIAL_CURSOR, PAGE_KEYS_MIN, scan_keys};
 use super::common::sources::{KeySource, KeySources};
 use crate::base::error::{Error, Result};
 use crate::base::glob::PATTERN_BYTES_MAX;
@@ -72,9 +72,11 @@ impl PrefixDeletion<'_> {
     fn delete_on_server(&mut self, server: &mut KeySource) -> Result<()> {
         let pattern = prefix_pattern(self.prefix);
         let mut cursor = INITIAL_CURSOR.to_vec();
+        let mut count = PAGE_KEYS_MIN;
 
         loop {
-            let mut page = scan_keys(&mut server.client, &cursor, PAGE_KEYS, Some(&pattern))?;
+            let mut page = scan_keys(&mut server.client, &cursor, count, Some(&pattern))?;
+            count = page.choose_next_count(count);
 
             // The pattern may have only the start of a long prefix.
             page.keys.retain(|key| key.starts_with(self.prefix));

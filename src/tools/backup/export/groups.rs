@@ -14,16 +14,17 @@
 //!
 //! ## What is left out
 //!
-//! A value can grow after its size was read. The size of the keys does not limit a page.
+//! A value can grow after its size was read. Nothing tells the size of keys in advance, so the
+//! length of a page is a guess from the previous one.
 
-use super::reader::PAGE_KEYS;
+use super::reader::{PAGE_KEYS_MAX, PAGE_KEYS_MIN};
 use crate::base::error::Result;
 use crate::client::{Client, Response};
 
 /// A server that never evicts is asked for this many values at once, whatever their size.
 const GROUP_KEYS_MIN: usize = 100;
 
-/// Its groups take further values up to this size.
+/// On such a server, a group takes further values while its total stays within this size.
 const GROUP_BYTES_MAX: u64 = 256 * 1024;
 
 /// How many bytes to ask a cache for even if it is full. Redis has a buffer of this size for each
@@ -32,9 +33,6 @@ const CACHE_GROUP_BYTES_MIN: u64 = 16 * 1024;
 
 /// How many bytes to ask a cache for at most. Larger groups would save few round trips.
 const CACHE_GROUP_BYTES_MAX: u64 = 1024 * 1024;
-
-/// The size of a page in a cache that is short of memory, because a list of keys is a reply too.
-const FULL_CACHE_PAGE_KEYS: usize = 100;
 
 /// One group may take the free memory divided by this. Redis needs more memory for a reply than
 /// its length, and other clients need some too.
@@ -46,7 +44,7 @@ const OVERHEAD_BYTES_PER_KEY: u64 = 128;
 
 /// The limits for one page and its groups.
 pub(super) struct ReadLimits {
-    pub(super) page_keys: usize,
+    pub(super) page_keys_max: usize,
     /// A group of this many keys may have any size.
     group_keys_min: usize,
     group_bytes_max: u64,
@@ -57,7 +55,7 @@ impl ReadLimits {
     pub(super) fn new(room_before_eviction: Option<u64>) -> ReadLimits {
         let Some(free_bytes) = room_before_eviction else {
             return ReadLimits {
-                page_keys: PAGE_KEYS,
+                page_keys_max: PAGE_KEYS_MAX,
                 group_keys_min: GROUP_KEYS_MIN,
                 group_bytes_max: GROUP_BYTES_MAX,
             };
@@ -66,7 +64,8 @@ impl ReadLimits {
         let usable_bytes = free_bytes / FREE_MEMORY_DIVISOR;
         let is_short_of_memory = usable_bytes < CACHE_GROUP_BYTES_MAX;
         ReadLimits {
-            page_keys: if is_short_of_memory { FULL_CACHE_PAGE_KEYS } else { PAGE_KEYS },
+            // A list of keys is a reply too.
+            page_keys_max: if is_short_of_memory { PAGE_KEYS_MIN } else { PAGE_KEYS_MAX },
             group_keys_min: 1,
             group_bytes_max: usable_bytes.clamp(CACHE_GROUP_BYTES_MIN, CACHE_GROUP_BYTES_MAX),
         }
@@ -143,7 +142,7 @@ mod tests {
     fn a_full_cache_gets_short_pages_and_sends_each_large_value_by_itself() {
         let limits = ReadLimits::new(Some(0));
 
-        assert_eq!(limits.page_keys, FULL_CACHE_PAGE_KEYS);
+        assert_eq!(limits.page_keys_max, PAGE_KEYS_MIN);
         assert_eq!(count_keys_per_group(&limits, &[SMALL, SMALL, LARGE, SMALL]), [2, 1, 1]);
     }
 }

@@ -48,7 +48,7 @@ use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
 use completeness::{check_has_cluster_data, check_log_applied, check_may_be_empty};
 use groups::ReadLimits;
-use reader::{FetchedValue, INITIAL_CURSOR, ValueReader, list_databases, scan_keys};
+use reader::{FetchedValue, INITIAL_CURSOR, PAGE_KEYS_MIN, ValueReader, list_databases, scan_keys};
 
 const OUTPUT_BUFFER_BYTES: usize = 1 << 20;
 
@@ -213,10 +213,14 @@ impl Exporter {
     fn write_selected_database(&mut self, client: &mut Client) -> Result<()> {
         let mut reader = ValueReader::default();
         let mut cursor = INITIAL_CURSOR.to_vec();
+        let mut count = PAGE_KEYS_MIN;
         let mut room = room_before_eviction(client)?;
         loop {
             let limits = ReadLimits::new(room);
-            let page = scan_keys(client, &cursor, limits.page_keys, None)?;
+            count = count.min(limits.page_keys_max);
+            let page = scan_keys(client, &cursor, count, None)?;
+            count = page.choose_next_count(count);
+
             for keys in limits.split_page(client, &page.keys)? {
                 let values = reader.read(client, keys)?;
                 self.write_values(keys, values)?;

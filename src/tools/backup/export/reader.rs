@@ -13,8 +13,15 @@ use crate::client::{Client, Response};
 use crate::command::UNKNOWN_COMMAND;
 use crate::tools::common::server_info::info;
 
-/// The usual number of keys to ask for in each `SCAN`.
-pub(crate) const PAGE_KEYS: usize = 1_000;
+/// How many keys to ask for in the first `SCAN`, and in later ones if the keys are long.
+pub(crate) const PAGE_KEYS_MIN: usize = 100;
+
+/// How many keys to ask for in a `SCAN` if they are short.
+pub(super) const PAGE_KEYS_MAX: usize = 1_000;
+
+/// Between those limits, the keys of a page should add up to this size. A page is in memory several
+/// times over, and Redis may close a connection whose reply exceeds a limit.
+const PAGE_BYTES: usize = 48 * 1024;
 
 /// The cursor with which a `SCAN` begins, and which the server returns when the scan is complete.
 pub(crate) const INITIAL_CURSOR: &[u8] = b"0";
@@ -54,6 +61,15 @@ fn database_number(line: &str) -> Option<u32> {
 pub(crate) struct ScannedKeys {
     pub(crate) next_cursor: Vec<u8>,
     pub(crate) keys: Vec<Vec<u8>>,
+}
+
+impl ScannedKeys {
+    /// Returns how many keys to ask for next, given that asking for `count` has brought this page.
+    pub(crate) fn choose_next_count(&self, count: usize) -> usize {
+        let bytes: usize = self.keys.iter().map(Vec::len).sum();
+        let fitting_count = count * PAGE_BYTES / bytes.max(1);
+        fitting_count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
+    }
 }
 
 /// Lists about `count` keys of the selected database, starting at `cursor`. With a glob `pattern`,
@@ -157,4 +173,21 @@ fn parse_mgetpxat(parts: Vec<Response>) -> Result<Vec<FetchedValue>> {
 
 pub(super) fn unexpected_reply_error(command: &str) -> Error {
     Error::Corrupt(format!("unexpected reply to {command}; is this a kvstore or Redis server?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_grows_only_as_far_as_its_keys_are_short_or_few() {
+        for (key_count, key_bytes, next_count) in
+            [(100, 20, 1_000), (100, 128, 384), (100, 30_000, 100), (5, 128, 1_000), (0, 0, 1_000)]
+        {
+            let keys = vec![vec![b'k'; key_bytes]; key_count];
+            let page = ScannedKeys { next_cursor: b"7".to_vec(), keys };
+
+            assert_eq!(page.choose_next_count(100), next_count, "{key_count} × {key_bytes} bytes");
+        }
+    }
 }
