@@ -53,8 +53,8 @@ impl Client {
         Ok(replies)
     }
 
-    /// Returns whether the latest pipeline has used up its failover. With a single address there is
-    /// none, and a refusal may only mean that an election has just begun.
+    /// Returns whether every address has refused the latest pipeline, for longer than an election
+    /// takes. This is never true with a single address, because the client then does not wait.
     pub(crate) fn is_failover_exhausted(&self) -> bool {
         self.is_failover_exhausted
     }
@@ -90,7 +90,7 @@ impl Client {
                 Err(error) => error,
             };
 
-            // The only server may be too slow for so many requests at once.
+            // With no other server to try, a second pipeline would probably time out too.
             let failure = self.leave_connection(requests, &error);
             if failure == FailureKind::Timeout && !self.can_fail_over() {
                 break;
@@ -103,7 +103,8 @@ impl Client {
     fn leave_connection(&mut self, requests: &[Vec<&[u8]>], error: &io::Error) -> FailureKind {
         self.connection = None;
 
-        // A server that has closed the connection is done with it, and may just have restarted.
+        // Only a silent server may still read these requests. One that has closed the connection
+        // may just have restarted, so it gets another try.
         let kind = Failure::new(error, self.silence_timeout).kind;
         if kind == FailureKind::Timeout {
             if requests.iter().any(|args| is_write(args[0])) {
@@ -114,7 +115,8 @@ impl Client {
         kind
     }
 
-    /// The last resort. Redis, for example, closes a connection whose replies exceed a limit.
+    /// Waits for each reply before it sends the next request. That can work where a pipeline fails:
+    /// Redis, for example, closes a connection whose unsent replies exceed a limit.
     fn send_one_at_a_time(&mut self, requests: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
         let mut replies = Vec::new();
         for args in requests {

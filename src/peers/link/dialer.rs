@@ -18,8 +18,9 @@
 //!
 //! - Each failure moves on to the peer's next address. After a live connection, the same address is
 //!   tried again first.
-//! - A *guess* is an address that is not among the member's. Not finding the member there is not
-//!   reported, because that would hide what is wrong at the member's own address.
+//! - A member may have moved, so the link also tries other addresses, called *guesses*. A failed
+//!   guess would hide what is wrong at the member's own address, so it is reported only if it
+//!   suggests a misconfiguration.
 //! - The delay doubles with each failure, and up to half of it is random, so that nodes do not
 //!   retry in step (exponential backoff with jitter).
 //! - The delay is reset only after a connection that completed the handshake and lasted a second. A

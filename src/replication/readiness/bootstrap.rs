@@ -443,7 +443,7 @@ impl Bootstrap {
             let is_silent = match member {
                 Member::Seed { may_have_data, .. } => *may_have_data,
                 Member::Probe { .. } => false,
-                // This node may know the id only from another member.
+                // An id proves no answer, because another member may have passed it on.
                 Member::Node(node) => !node.has_responded && late_copy.may_come_from(node.id),
             };
             if is_silent {

@@ -235,7 +235,8 @@ impl Restore {
             return Ok(());
         }
 
-        // After an error, the final checks would only wait for the same servers again.
+        // An error ends the restore. Without a target, `confirm` skips its checks, which would only
+        // wait for the same servers again.
         let result = self.send_batch(client, &batch);
         if result.is_err() {
             self.target = None;

@@ -14,8 +14,8 @@
 //!
 //! ## What is left out
 //!
-//! Redis remembers one previous id. So two planned failovers in a row count as a possible loss. So
-//! does a replica that has merely stopped.
+//! Redis remembers one previous id, so two planned failovers in a row count as a possible loss. A
+//! replica that has merely stopped counts too, because the master cannot tell why it has left.
 
 use super::server_info::{info, info_field, info_number};
 use crate::base::error::Result;

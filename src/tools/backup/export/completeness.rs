@@ -12,7 +12,8 @@
 //!
 //! ## What is left out
 //!
-//! Redis and older releases report neither of those two facts, and are trusted.
+//! Redis and older releases report neither of those two facts, and are trusted. And a node knows
+//! only about its own seeds: if all of them have answered, but were replaced too, it passes.
 
 use std::time::Duration;
 
