@@ -27,12 +27,14 @@ fn random_key(bytes: usize, random: &mut Random) -> Vec<u8> {
 }
 
 /// Starts a step of the thread `expiry`. Its result is the shards that it has left for later.
+///
+/// This skips the check that the clock is confirmed, because all tests share that clock.
 fn start_step(member: &TestNode, mut shards: Range<usize>) -> TestClient<Range<usize>> {
     let node = serve_clients(member);
     let replicator = RaftReplicator { consensus: Arc::clone(&member.consensus) };
 
     TestClient::spawn(member, move |_| {
-        replicator.expire(&node, &mut shards);
+        replicator.delete_expired(&node, &mut shards);
         Ok(shards)
     })
 }
@@ -111,7 +113,9 @@ fn a_follower_ends_the_pass_without_asking_the_leader() {
     let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
     put(&follower, b"session", LONG_AGO_MS);
 
-    let shards = start_step(&follower, 0..SHARDS).result().expect("a step does not fail");
+    let replicator = RaftReplicator { consensus: Arc::clone(&follower.consensus) };
+    let mut shards = 0..SHARDS;
+    replicator.expire(&serve_clients(&follower), &mut shards);
 
     assert!(shards.is_empty());
     assert_eq!(link.try_receive(), None);
