@@ -179,9 +179,13 @@ fn a_leader_steps_down_if_its_disk_makes_no_progress_but_not_if_it_is_idle() {
             driver.with_store_replica(|store_replica| store_replica.seal_open_entry());
         }
 
-        let later_ms = driver.now_ms() + DISK_STALL_TIMEOUT_MS + 1;
-        *lock(&driver.manual_time_ms) = Some(later_ms);
-        ticker.update_disk_health();
+        // One long step would count as a pause of the process.
+        const STEP_MS: u64 = 100;
+        for _ in 0..=DISK_STALL_TIMEOUT_MS / STEP_MS {
+            let later_ms = driver.now_ms() + STEP_MS;
+            *lock(&driver.manual_time_ms) = Some(later_ms);
+            ticker.update_disk_health();
+        }
 
         assert_eq!(driver.is_ready_leader(), !has_unwritten_entry);
     }
