@@ -88,6 +88,9 @@ fn assert_no_side_effects(files: &[PathBuf], permitted_imports: &[&str]) {
         let name = relative_path(path);
         let code = strip_comments_and_tests(&read(path));
 
+        // This limits who can see an item, and imports nothing.
+        let code = code.replace("pub(in crate::consensus)", "");
+
         let found = find_side_effects(&code, permitted_imports);
         assert!(found.is_empty(), "{name} uses {found:?}, which {} does not permit", file!());
 
