@@ -211,8 +211,10 @@ fn metrics_show_a_replaced_member_beside_its_replacement() {
     wait_until("A lists both ids", || query(&a, "PEERS").lines().count() == 2);
 
     let b_is_up = format!("_up{{peer=\"{}\"}} 1", b.address());
+    let old_b_is_down = format!("_up{{peer=\"{}\",id=\"{old_id}\"}} 0", b.address());
+    wait_for_text(&old_b_is_down, || http::get(&a, "/metrics").text());
     let metrics = wait_for_text(&b_is_up, || http::get(&a, "/metrics").text());
-    assert_has(&metrics, &format!("_up{{peer=\"{}\",id=\"{old_id}\"}} 0", b.address()));
+    assert_has(&metrics, &old_b_is_down);
     assert_eq!(metrics.matches("replication_up{peer").count(), 2, "{metrics}");
 
     assert_ok(&a, &format!("PEER FORGET {old_id}"));
