@@ -62,7 +62,12 @@ impl Job {
             Job::CatchUp(count) => overwrite_during_outage(first, last, count),
             Job::StateTransfer(count) => {
                 overwrite_during_outage(first, last, count);
-                evict_log_entries(first);
+
+                // The node has replied within the last election timeout, so the leader keeps four
+                // times as much of its log as it otherwise would.
+                for _ in 0..4 {
+                    evict_log_entries(first);
+                }
             }
         }
     }
