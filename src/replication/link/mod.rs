@@ -150,7 +150,7 @@ pub struct Link {
     batches: BatchBuilder,
     batch_sizer: BatchSizer,
     /// The current incarnation of the peer has every write before this checkpoint. `None` until a
-    /// round with that incarnation has finished.
+    /// round with that incarnation has finished, and the peer has answered its closing HELLO.
     acked: Option<Checkpoint>,
     /// Every change before this offset has had its reply or was skipped. Unlike `acked`, this also
     /// advances while the link is not live, so a graceful stop uses it for a peer with a full disk.
@@ -268,6 +268,10 @@ impl Link {
         if is_new_incarnation || self.sync_state == SyncState::Disconnected {
             self.sync_state = SyncState::Connected;
         }
+
+        // A round counts only after its closing HELLO. A graceful stop waits for `acked`, and if
+        // the process ended before that HELLO, a bootstrapping peer would wait for it forever.
+        self.advance_acked_if_live();
 
         let needs_round = !self.is_live() || now_ms >= self.next_round_ms;
         self.phase = if needs_round { Phase::StartRound } else { Phase::Streaming };
@@ -450,7 +454,6 @@ impl Link {
         }
 
         self.sync_state = SyncState::Live;
-        self.advance_acked_if_live();
         self.finished_round = Some(round);
 
         // The next HELLO tells the peer that its sync is complete.
