@@ -19,6 +19,7 @@ use crate::tools::common::server_info::{default_info, info, info_field};
 /// A server whose keys are to be scanned.
 pub(in crate::tools) struct KeySource {
     pub(in crate::tools) client: Client,
+    pub(in crate::tools) is_raft_mode: bool,
     restart_detector: RestartDetector,
     /// In a sharded cluster, what this master said about itself before the scan.
     master: Option<ClusterMaster>,
@@ -102,7 +103,8 @@ impl KeySource {
     /// `server_info` is the `INFO` that `client` has just fetched.
     fn new(mut client: Client, server_info: &str) -> KeySource {
         let restart_detector = RestartDetector::start(&mut client, server_info);
-        KeySource { client, restart_detector, master: None }
+        let is_raft_mode = info_field(server_info, "raft_role").is_some();
+        KeySource { client, is_raft_mode, restart_detector, master: None }
     }
 
     /// Returns whether this is a master of a Redis or Valkey Cluster.

@@ -25,6 +25,8 @@ pub enum Job {
     Expire(usize),
     /// `kvstore export` of this many keys.
     Export(usize),
+    /// Likewise, while one key after the other expires.
+    ExportCache(usize),
     /// The restore of a backup with this many keys.
     Restore(usize),
     /// `--delete-prefix` of this many keys.
@@ -59,6 +61,7 @@ impl Job {
             Job::Export(count) | Job::Restore(count) | Job::DeletePrefix(count) => {
                 put_keys(first, count, OLD_VALUE_BYTES);
             }
+            Job::ExportCache(count) => fill_cache(first, count),
             Job::CatchUp(count) => overwrite_during_outage(first, last, count),
             Job::StateTransfer(count) => {
                 overwrite_during_outage(first, last, count);
@@ -89,6 +92,9 @@ impl Job {
             Job::Export(count) => {
                 let backup = run_kvstore(format!("export {tool_address}")).success();
                 assert_eq!(backup.matches("\r\nkey").count(), count);
+            }
+            Job::ExportCache(_) => {
+                export(node, "").success();
             }
             Job::Restore(_) => {
                 let backup = export(node, "").success();
@@ -141,6 +147,13 @@ fn expire(node: &Node, count: usize) {
 
     // `DBSIZE` counts an expired key until it is freed.
     wait_for_reply(node, "DBSIZE", 0);
+}
+
+/// Writes `count` keys, of which one expires every three milliseconds from now on.
+fn fill_cache(node: &Node, count: usize) {
+    let writes: Vec<String> =
+        (1..=count).map(|number| format!("SET cached{number} v PX {}", 3 * number)).collect();
+    send_transaction(node, &writes);
 }
 
 /// Gives both nodes `count` keys, kills `absent`, and overwrites the keys at `source`.

@@ -17,7 +17,7 @@ use cluster::Cost::{self, Commits, Forwards, Fsyncs, PeerRoundTrips, ReadRounds,
 use cluster::DelayedCluster;
 use cluster::Target::{self, Eventual, Follower, Leader};
 use jobs::Job::{self, CatchUp, Contend, DeletePrefix, Expire, Export, Pipeline, Restore};
-use jobs::Job::{Request, StateTransfer, Transaction};
+use jobs::Job::{ExportCache, Request, StateTransfer, Transaction};
 
 /// What a rate limiter sends for each request of its application.
 const SCRIPT: &str = r#"EVAL 'return redis.call("INCR", KEYS[1])' 1 hits"#;
@@ -50,6 +50,7 @@ const BUDGETS: &[Budget] = &[
     Budget(Follower, Transaction(100, "INCR n"), &[(Forwards, 1), (Commits, 1)]),
     Budget(Follower, Contend(100, SCRIPT),       &[(Forwards, 400)]),
     Budget(Follower, DeletePrefix(3_000),        &[(Forwards, 20)]),
+    Budget(Follower, ExportCache(1_000),         &[(Forwards, 20)]),
     Budget(Follower, StateTransfer(20_000),      &[(PeerRoundTrips, 150)]),
 ];
 

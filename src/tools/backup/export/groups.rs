@@ -20,6 +20,7 @@
 use super::reader::{PAGE_KEYS_MAX, PAGE_KEYS_MIN};
 use crate::base::error::Result;
 use crate::client::{Client, Response};
+use crate::tools::common::server_info::{is_ok, request_ok};
 
 /// A server that never evicts is asked for this many values at once, whatever their size.
 const GROUP_KEYS_MIN: usize = 100;
@@ -45,7 +46,7 @@ const OVERHEAD_BYTES_PER_KEY: u64 = 128;
 /// The limits for one page and its groups.
 pub(super) struct ReadLimits {
     pub(super) page_keys_max: usize,
-    /// A group of this many keys may have any size.
+    /// A group takes this many keys even if their values exceed `group_bytes_max`.
     group_keys_min: usize,
     group_bytes_max: u64,
 }
@@ -76,13 +77,18 @@ impl ReadLimits {
         &self,
         client: &mut Client,
         keys: &'a [Vec<u8>],
+        has_linearizable_reads: bool,
     ) -> Result<Vec<&'a [Vec<u8>]>> {
         if keys.len() <= self.group_keys_min {
             return Ok(vec![keys]);
         }
 
         let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", &key[..]]).collect();
-        let lengths = client.pipeline(&requests)?;
+        let lengths = if has_linearizable_reads {
+            send_as_stale_reads(client, requests)?
+        } else {
+            client.pipeline(&requests)?
+        };
         Ok(self.split_by_length(keys, &lengths))
     }
 
@@ -113,6 +119,22 @@ impl ReadLimits {
         groups.push(&keys[group_start..]);
         groups
     }
+}
+
+/// Has a Raft node answer `reads` from its own copy, which is good enough for sizes. Otherwise a
+/// follower would wait for its leader once for each key that has expired since the `SCAN`.
+fn send_as_stale_reads(client: &mut Client, reads: Vec<Vec<&[u8]>>) -> Result<Vec<Response>> {
+    let mut requests: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
+    requests.extend(reads);
+    requests.push(vec![b"READWRITE"]);
+    let mut replies = client.pipeline(&requests)?;
+
+    // The values themselves must not be stale, so the export cannot go on without `READWRITE`.
+    let is_restored = replies.pop().is_some_and(|reply| is_ok(&reply));
+    if !is_restored {
+        request_ok(client, &[b"READWRITE"])?;
+    }
+    Ok(replies.into_iter().skip(1).collect())
 }
 
 #[cfg(test)]

@@ -41,9 +41,7 @@ use crate::client::Client;
 use crate::config::options::ExportOptions;
 use crate::tools::backup::{BackupWriter, PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMARY_SUFFIX};
 use crate::tools::common::missing_keys::MissingKeys;
-use crate::tools::common::server_info::{
-    EvictionCounter, info, info_field, request_ok, room_before_eviction,
-};
+use crate::tools::common::server_info::{EvictionCounter, request_ok, room_before_eviction};
 use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
 use completeness::{check_has_cluster_data, check_log_applied, check_may_be_empty};
@@ -83,7 +81,8 @@ pub fn run(options: &ExportOptions) -> Result<()> {
         ))),
         Err(error) => {
             let is_refused = matches!(error, Error::Refused(_));
-            if is_refused && !options.stale && sources.servers.iter_mut().any(is_raft_mode) {
+            let is_raft_mode = sources.servers.iter().any(|server| server.is_raft_mode);
+            if is_refused && is_raft_mode && !options.stale {
                 let advice = "; try again, or export this node's local copy with --stale";
                 return Err(incomplete_error(&error, advice));
             }
@@ -121,7 +120,7 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
         None => databases_to_export(&mut sources.servers)?,
     };
 
-    let mut exporter = Exporter::begin()?;
+    let mut exporter = Exporter::begin(options)?;
     exporter.write_databases(&mut sources.servers, &databases)?;
     let Exporter { mut backup, unreadable_keys, .. } = exporter;
 
@@ -181,15 +180,17 @@ struct Exporter {
     /// The keys that a server has refused to read.
     unreadable_keys: MissingKeys,
     last_progress_at: Instant,
+    allows_stale_reads: bool,
 }
 
 impl Exporter {
-    fn begin() -> Result<Self> {
+    fn begin(options: &ExportOptions) -> Result<Self> {
         let output = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, stdio::stdout());
         Ok(Exporter {
             backup: BackupWriter::begin(output).map_err(write_error)?,
             unreadable_keys: MissingKeys::default(),
             last_progress_at: Instant::now(),
+            allows_stale_reads: options.stale,
         })
     }
 
@@ -204,13 +205,16 @@ impl Exporter {
 
             for server in servers.iter_mut() {
                 request_ok(&mut server.client, &[b"SELECT", database.to_string().as_bytes()])?;
-                self.write_selected_database(&mut server.client)?;
+                self.write_selected_database(server)?;
             }
         }
         Ok(())
     }
 
-    fn write_selected_database(&mut self, client: &mut Client) -> Result<()> {
+    fn write_selected_database(&mut self, server: &mut KeySource) -> Result<()> {
+        let has_linearizable_reads = server.is_raft_mode && !self.allows_stale_reads;
+        let client = &mut server.client;
+
         let mut reader = ValueReader::default();
         let mut cursor = INITIAL_CURSOR.to_vec();
         let mut count = PAGE_KEYS_MIN;
@@ -221,7 +225,7 @@ impl Exporter {
             let page = scan_keys(client, &cursor, count, None)?;
             count = page.choose_next_count(count);
 
-            for keys in limits.split_page(client, &page.keys)? {
+            for keys in limits.split_page(client, &page.keys, has_linearizable_reads)? {
                 let values = reader.read(client, keys)?;
                 self.write_values(keys, values)?;
                 self.report_progress()?;
@@ -270,11 +274,6 @@ impl Exporter {
         let _ = write!(stdio::stderr(), "{}{PROGRESS_SUFFIX}{line_end}", self.backup.key_count());
         Ok(())
     }
-}
-
-fn is_raft_mode(server: &mut KeySource) -> bool {
-    let replication = info(&mut server.client, "replication");
-    replication.is_ok_and(|section| info_field(&section, "raft_role").is_some())
 }
 
 fn incomplete_error(cause: &Error, advice: &str) -> Error {
