@@ -22,7 +22,8 @@
 //! # What is left out
 //!
 //! A `RENAME` is not relayed, and a transaction after `WATCH` cannot be, because its client does
-//! the reading. If A has no connection to spare, B keeps trying by itself.
+//! the reading. If A has no connection to spare, B keeps trying by itself. If A freezes, its
+//! reservations last until they time out, and leave fewer for the next leader.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};
@@ -59,7 +60,7 @@ pub(crate) type EncodedReply = Vec<u8>;
 
 /// What has become of a relayed script.
 pub(crate) enum RelayOutcome {
-    /// The script is over, and any writes of it are committed.
+    /// The leader's final answer, which may be an error. What the script wrote is committed.
     Replied(EncodedReply),
     /// The script has changed nothing, and may be run again.
     NotRun,
@@ -133,9 +134,9 @@ impl Relay {
 
     /// Whether the reply to a pre-vote of `candidate` has to wait for a relayed script.
     ///
-    /// It has to if the pre-vote may be the notice of a leader that has resigned. But a leader
-    /// resigns only if the others are a majority without it. If they are not, the pre-vote is a
-    /// real one, and must not wait: the script may itself be waiting for that election.
+    /// A leader that has resigned announces it with a pre-vote, and exits once it has the replies.
+    /// A real pre-vote looks the same, but the script may be waiting for that very election. A
+    /// leader resigns only if the other nodes are a majority, so only then does the reply wait.
     pub(crate) fn must_delay_pre_vote(&self, candidate: NodeId) -> bool {
         if !self.is_in_flight_to(candidate) {
             return false;
@@ -193,8 +194,9 @@ impl Reservation<'_> {
 
     /// Sends the script, and waits for the leader's reply.
     pub(crate) fn run_script(mut self, request: &RelayRequest) -> RelayOutcome {
-        // When a leader resigns, this node first forgets it, and then keeps it from exiting until
-        // the reservations have ended. So either this check fails, or the script gets its reply.
+        // When a leader resigns, this node first forgets it, and then delays its exit until the
+        // reservations have ended. So if this check passes, the leader stays to answer the script,
+        // up to the time limit of its stop.
         if self.relay.driver.known_leader() != Some(self.leader) {
             return RelayOutcome::NotRun;
         }

@@ -7,9 +7,9 @@
 //!
 //! - *An exchange aims at a size in bytes.* Keys are spread evenly over the buckets, so the pages
 //!   that a round has compared predict the size of the next ones.
-//! - *An exchange has at most as many queries as all earlier ones.* So exchanges start small
-//!   and double, as in TCP's slow start. A slow connection that breaks every few seconds still gets
-//!   as far as sending some records each time.
+//! - *Exchanges start small and double*, as in TCP's slow start: beyond 64 queries, one has at most
+//!   as many as all earlier ones together. A slow connection that breaks every few seconds still
+//!   gets as far as sending some records each time.
 //!
 //! # What is left out
 //!

@@ -49,8 +49,8 @@ const PROGRESS_BYTES: usize = 1024;
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// How many bytes of pages one exchange keeps. Its last page may take it beyond this. The smallest
-/// exchange of anti-entropy, with 64 pages of 1 MiB, just fits.
+/// How many bytes of pages one exchange keeps. Its last page may take it beyond this. This is room
+/// for 64 first pages of the largest size, 1 MiB.
 const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An outbound connection to a peer. Dropping it closes the socket.
