@@ -20,6 +20,9 @@ const PIPELINE_STEPS_MAX: u64 = 8;
 /// Keeps a batch open for a moment, so that a fault can strike between its reads and its commit.
 const SLOW_REQUEST: &str = "SELECT 0; EVAL 'for i = 1, 5000 do end' 0";
 
+/// Two such values exceed a Raft entry, and one exceeds the replies that a connection buffers.
+const LARGE_VALUE_BYTES: usize = 600_000;
+
 /// How many keys back from the latest write a client reads. Those writes may still be in flight.
 const RECENT_KEYS: u64 = 12;
 
@@ -29,6 +32,7 @@ const FAILED_STEPS_MIN: usize = 80;
 /// What the clients of a round share.
 pub struct Workload<'l> {
     ledger: &'l Ledger,
+    has_large_values: bool,
     /// The index of the next key to be written.
     next_key: Mutex<usize>,
     /// The keys from this index on are kept for the time of the fault.
@@ -60,12 +64,14 @@ impl<'l> Workload<'l> {
     pub fn run(
         ledger: &'l Ledger,
         ports: &[u16],
+        has_large_values: bool,
         random: &mut Random,
         inject_fault: impl FnOnce(),
     ) {
         let writes_before_fault = 1 + random.below(KEY_COUNT as u64 / 2) as usize;
         let workload = &Workload {
             ledger,
+            has_large_values,
             next_key: Mutex::new(0),
             keys_released: AtomicUsize::new(writes_before_fault),
             failed_steps: AtomicUsize::new(0),
@@ -153,6 +159,12 @@ impl<'l> Workload<'l> {
     }
 
     fn choose_step(&self, random: &mut Random) -> Step<'l> {
+        // Such a step makes the node split the pipeline, so a fault can strike between the parts.
+        if self.has_large_values && random.below(20) == 0 {
+            let value = "x".repeat(LARGE_VALUE_BYTES);
+            return Step::Unchecked(format!("SELECT 0; MSET big {value} bigger {value}; GET big"));
+        }
+
         let recent_key = self.recent_key(random);
 
         match random.below(10) {

@@ -33,6 +33,12 @@ enum Fault {
     KilledLeader,
 }
 
+impl Fault {
+    fn fills_disk(self) -> bool {
+        matches!(self, Fault::FullDisk | Fault::LeaderWithFullDisk)
+    }
+}
+
 /// Client A's `DEL` is in the store when the log fails. If client B were told that the key is
 /// missing, the restart would bring back a key that B has seen deleted.
 #[test]
@@ -63,15 +69,21 @@ fn replies_are_true_under_every_fault_in_ci() {
 }
 
 fn run_round(fault: Fault, seed: u64) {
+    println!("{fault:?} with SEED={seed}");
     let Some(mut cluster) = start_nodes(fault) else { return };
     let victim = find_leader(&cluster, fault);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
 
+    // Large values do not fit on the small disk, and take too long in a debug build.
+    let has_large_values = !fault.fills_disk() && !cfg!(debug_assertions);
+
     let mut random = Random(seed);
     let ledger = Ledger::prepare(&mut cluster[victim].connect(), &mut random);
-    Workload::run(&ledger, &ports, &mut random, || inject(fault, &mut cluster[victim]));
+    Workload::run(&ledger, &ports, has_large_values, &mut random, || {
+        inject(fault, &mut cluster[victim])
+    });
 
-    if matches!(fault, Fault::FullDisk | Fault::LeaderWithFullDisk) {
+    if fault.fills_disk() {
         // A `FLUSHALL` that may have happened excuses every missing key, so most rounds have none.
         let flushes_all = seed.is_multiple_of(3);
         try_to_free_space(&ledger, &cluster[victim], flushes_all);
@@ -138,7 +150,7 @@ fn crash_and_restart(cluster: &mut RaftCluster, fault: Fault, victim: usize) {
         }
     }
 
-    if matches!(fault, Fault::FullDisk | Fault::LeaderWithFullDisk) {
+    if fault.fills_disk() {
         cluster[victim].tmpfs.as_ref().expect("a small disk").set_full(false);
     }
 
