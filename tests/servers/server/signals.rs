@@ -255,9 +255,6 @@ fn start_with_queued_writes(key_count: usize) -> (Server, Node) {
 fn start_with_writes_that_no_peer_has() -> (Server, Node) {
     let [mut node, mut peer] = start_linked([Node::memory(), Node::disk()]);
     write_to_one_peer(&node);
-
-    // A peer that stops during its bootstrap would wait for the first node after its restart.
-    wait_until_ready(&peer);
     peer.stop();
 
     put_all(&node, (0..3).map(|key| format!("key{key} value")));
