@@ -6,10 +6,11 @@
 //! the judge could find any of them.
 
 use std::process::Command;
-use std::{fs, thread};
+use std::thread;
 
 use super::{Compiler, Expected, Judge, patch_third_store, read_book_file};
-use crate::common::{have, repository, require, run};
+use crate::common::sources::find_files;
+use crate::common::{have, require, run};
 
 /// A row of the table.
 struct Mistake {
@@ -51,8 +52,8 @@ fn the_table_names_a_tool_that_finds_each_mistake() {
     require!(have("patch", "patch"));
     let mistakes = read_table();
 
-    let patches = fs::read_dir(repository().join("src/book/patches/mistakes")).unwrap();
-    assert_eq!(mistakes.len(), patches.count());
+    let patches = find_files("src/book/patches/mistakes", &[".patch"]);
+    assert_eq!(mistakes.len(), patches.len());
 
     for mistake in mistakes {
         assert_ne!(mistake.source(), read_book_file("third.rs"), "{}", mistake.name);

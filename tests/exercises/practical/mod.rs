@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{Compiler, Expected, Judge, RAFT_STEP_GROUPS, read_book_file};
-use crate::common::sources::{find_files, read};
+use crate::common::sources::{find_files, read, relative_path};
 use crate::common::{
-    ChildGuard, Output, RawConnection, assert_has, free_port, have, in_threads, is_like,
-    repository, require, run, shell_quote, spawn, wait_for_text,
+    ChildGuard, Output, RawConnection, assert_has, free_port, have, in_threads, is_like, require,
+    run, shell_quote, spawn, wait_for_text,
 };
 
 const STEPS: [usize; 4] = [1, 2, 3, 4];
@@ -62,13 +62,9 @@ impl Copies {
 
 /// Returns the one patch in `directory` whose name begins with the number of `step`.
 fn find_patch(directory: &str, step: usize) -> PathBuf {
-    let mut patches = Vec::new();
-    for entry in fs::read_dir(repository().join(directory)).expect(directory) {
-        let entry = entry.unwrap();
-        if entry.file_name().to_string_lossy().starts_with(&format!("{step}-")) {
-            patches.push(entry.path());
-        }
-    }
+    let prefix = format!("{directory}/{step}-");
+    let mut patches = find_files(directory, &[".patch"]);
+    patches.retain(|path| relative_path(path).starts_with(&prefix));
 
     assert_eq!(patches.len(), 1, "patches for step {step} in {directory}: {patches:?}");
     patches.remove(0)
