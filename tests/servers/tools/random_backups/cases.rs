@@ -14,6 +14,14 @@ pub const PREFIX: &str = "a*[1]?\\ ";
 /// How many keys the tools list or restore at once.
 pub const PAGE_KEYS: usize = 1_000;
 
+/// How many keys the tools list before they know how long the names are.
+const FIRST_PAGE_KEYS: usize = 100;
+
+/// The seed with [`Shape::LongNames`]. It follows the first two rounds of [`Case::generate`].
+pub const LONG_NAMES_SEED: u64 = 2 * SERVER_KINDS.len() as u64;
+const LONG_NAME_COUNT: usize = 20;
+const LONG_NAME_BYTES: usize = 60_000;
+
 const HOUR_MS: i64 = 3_600_000;
 pub const DAY_MS: i64 = 24 * HOUR_MS;
 
@@ -88,9 +96,12 @@ pub enum Shape {
     OnlyAnotherDatabase,
     /// A few values that together exceed the size of a block.
     LargeValues,
+    /// Some names are so long that the pages stay short, and that one `DEL` cannot take a page.
+    LongNames,
     Empty,
 }
 
+/// The shapes that take turns.
 pub const SHAPES: [Shape; 5] = [
     Shape::Uneven,
     Shape::OnlyAnotherDatabase,
@@ -115,6 +126,10 @@ impl Case {
     /// Consecutive seeds go through all kinds of servers in rounds. Every second round has uneven
     /// data sets, and the rounds between them have the other shapes.
     pub fn generate(seed: u64) -> Case {
+        if seed == LONG_NAMES_SEED {
+            return Case::new(seed, Shape::LongNames, ServerKind::Store, ServerKind::Store);
+        }
+
         let position = seed as usize % SERVER_KINDS.len();
         let round = seed as usize / SERVER_KINDS.len();
 
@@ -147,7 +162,11 @@ impl Case {
         for (database, key_count) in case.choose_database_sizes(&mut random) {
             let database = if source.has_one_database() { 0 } else { database };
             for number in 0..key_count {
-                let name = generate_name(number, key_count, &mut random);
+                let name = if shape == Shape::LongNames && number < LONG_NAME_COUNT {
+                    format!("{PREFIX}{number}{}", ".".repeat(LONG_NAME_BYTES)).into_bytes()
+                } else {
+                    generate_name(number, key_count, &mut random)
+                };
                 let stored = case.generate_stored(&mut random);
                 case.contents.insert((database, name), stored);
             }
@@ -167,10 +186,13 @@ impl Case {
             Shape::Uneven => {
                 vec![(large_database, many), (small_database, 8), (1, 8), (3, 1), (7, 1), (15, 1)]
             }
-            Shape::OnlyDatabaseZero if has_store && has_mock => vec![(0, PAGE_KEYS + 50)],
+            Shape::OnlyDatabaseZero if has_store && has_mock => {
+                vec![(0, FIRST_PAGE_KEYS + PAGE_KEYS + 50)]
+            }
             Shape::OnlyDatabaseZero => vec![(0, 120)],
             Shape::OnlyAnotherDatabase => vec![(3, 10)],
             Shape::LargeValues => vec![(0, 4)],
+            Shape::LongNames => vec![(0, many)],
             Shape::Empty => Vec::new(),
         }
     }

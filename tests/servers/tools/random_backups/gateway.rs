@@ -63,6 +63,8 @@ pub struct Session {
 pub struct SeenRequest {
     pub node: usize,
     pub command: String,
+    /// How many keys the request asks for, if it is a `SCAN`.
+    pub page_len: Option<usize>,
 }
 
 impl SeenRequest {
@@ -219,7 +221,12 @@ impl Run {
         if let Some(plan) = self.plan {
             self.advance_fault(plan, &request);
         }
-        self.seen.requests.push(SeenRequest { node: session.node, command: command.clone() });
+
+        let mut seen = SeenRequest { node: session.node, command: command.clone(), page_len: None };
+        if command == "SCAN" {
+            seen.page_len = String::from_utf8_lossy(&request[3]).parse().ok();
+        }
+        self.seen.requests.push(seen);
 
         let fault = self.find_fault_of(session.node);
         if fault == Some(Fault::Crash) || session.generation != self.generations[session.node] {

@@ -38,14 +38,14 @@ use std::collections::BTreeSet;
 
 use kvstore::random::Random;
 
-use self::cases::{Case, SERVER_KINDS, SHAPES, ServerKind, Shape};
+use self::cases::{Case, LONG_NAMES_SEED, PAGE_KEYS, SERVER_KINDS, SHAPES, ServerKind, Shape};
 use self::checks::{Harness, Job, Tool};
 use self::faults::{Fault, FaultPlan, Scenario, Timing, list_scenarios};
 use self::gateway::SeenRequest;
 use crate::common::{have_redis, require, seed_or};
 
-/// Each kind of server is a source and a target twice: see [`Case::generate`].
-const QUICK_SEED_COUNT: u64 = 2 * SERVER_KINDS.len() as u64;
+/// Each kind of server is a source and a target at least twice: see [`Case::generate`].
+const QUICK_SEED_COUNT: u64 = LONG_NAMES_SEED + 1;
 
 /// At how many points one case tries a fault that has not cost any key yet.
 const ATTEMPTS_MAX: usize = 6;
@@ -104,6 +104,12 @@ fn check_quick_seeds(tool: Tool) {
 }
 
 fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverage) {
+    // Long names take time. They matter only to a tool that lists keys, and need no fault.
+    let has_long_names = case.shape == Shape::LongNames;
+    if has_long_names && tool == Tool::Restore {
+        return;
+    }
+
     let job = Job::prepare(harness, tool, case);
     let server = job.server_kind();
     let mut random = Random(case.seed);
@@ -113,12 +119,13 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
     coverage.shapes.insert(case.shape);
     coverage.servers.insert(server);
     coverage.rare_states.extend(undisturbed.rare_states);
-    if server == ServerKind::Store && case.shape == Shape::OnlyDatabaseZero {
+    let aims_at_limits = matches!(case.shape, Shape::OnlyDatabaseZero | Shape::LongNames);
+    if server == ServerKind::Store && aims_at_limits {
         coverage.note_crossed_limits(&undisturbed.requests);
     }
 
-    // The target lacks a database of the backup, so a fault could not make the run any worse.
-    if !undisturbed.is_complete {
+    // If the target lacks a database of the backup, a fault could not make the run any worse.
+    if !undisturbed.is_complete || has_long_names {
         return;
     }
 
@@ -169,6 +176,8 @@ enum RareState {
     ExpiredKeyThatTheTargetHas,
     DatabaseThatTheTargetLacks,
     FullPage,
+    PageLimitedByBytes,
+    PageDeletedInParts,
     FullGroup,
     FullBatch,
 }
@@ -178,8 +187,20 @@ impl Coverage {
     fn note_crossed_limits(&mut self, requests: &[SeenRequest]) {
         let count = |command| requests.iter().filter(|request| request.command == command).count();
 
-        if count("SCAN") > 1 {
-            self.rare_states.insert(RareState::FullPage);
+        // The first page is always short, and the last one ends for lack of keys.
+        let page_lens: Vec<usize> =
+            requests.iter().filter_map(|request| request.page_len).collect();
+        if let [_first, middle @ .., _last] = page_lens.as_slice() {
+            if middle.contains(&PAGE_KEYS) {
+                self.rare_states.insert(RareState::FullPage);
+            }
+            if middle.iter().any(|&len| len < PAGE_KEYS) {
+                self.rare_states.insert(RareState::PageLimitedByBytes);
+            }
+        }
+
+        if count("DEL") > count("SCAN") {
+            self.rare_states.insert(RareState::PageDeletedInParts);
         }
         if count("MGETPXAT") > count("SCAN") {
             self.rare_states.insert(RareState::FullGroup);
@@ -213,6 +234,7 @@ impl Coverage {
                 RareState::EmptyPageBeforeTheEnd,
                 RareState::RepeatedKey,
                 RareState::FullPage,
+                RareState::PageLimitedByBytes,
                 RareState::FullGroup,
                 RareState::DatabaseThatTheFirstMasterLacks,
             ],
@@ -221,7 +243,12 @@ impl Coverage {
                 RareState::DatabaseThatTheTargetLacks,
                 RareState::FullBatch,
             ],
-            Tool::DeletePrefix => &[RareState::EmptyPageBeforeTheEnd, RareState::FullPage],
+            Tool::DeletePrefix => &[
+                RareState::EmptyPageBeforeTheEnd,
+                RareState::FullPage,
+                RareState::PageLimitedByBytes,
+                RareState::PageDeletedInParts,
+            ],
         };
         for state in rare_states {
             if !self.rare_states.contains(state) {
