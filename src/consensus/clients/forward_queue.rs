@@ -308,18 +308,25 @@ mod tests {
     #[test]
     fn batches_are_limited_in_bytes_and_requests_and_a_removal_is_sent_alone() {
         let queue = ForwardQueue::default();
-        queue.push(&LeaderRequest::ReadIndex);
-        queue.push(&write(b"a", 600_000));
-        queue.push(&write(b"b", 600_000));
-        queue.push(&LeaderRequest::RemoveMember(7));
-        queue.push(&LeaderRequest::ReadIndex);
-        queue.push(&write(b"a", 2 * FORWARD_BYTES_MAX));
-        for _ in 0..513 {
-            queue.push(&LeaderRequest::ReadIndex);
-        }
+        let mut requests = vec![
+            LeaderRequest::ReadIndex,
+            write(b"a", 600_000),
+            write(b"b", 600_000),
+            LeaderRequest::RemoveMember(7),
+            LeaderRequest::ReadIndex,
+            write(b"a", 2 * FORWARD_BYTES_MAX),
+        ];
+        requests.extend(vec![LeaderRequest::ReadIndex; 513]);
+        let mut waiting: Vec<CompletionHandle> =
+            requests.iter().map(|request| queue.push(request)).collect();
 
         for expected_len in [2, 1, 1, 1, 1, 512, 1] {
-            assert_eq!(queue.take_batch().requests.len(), expected_len);
+            let batch = queue.take_batch();
+            assert_eq!(batch.requests.len(), expected_len);
+
+            for (forwarded, oldest) in batch.requests.iter().zip(waiting.drain(..expected_len)) {
+                assert!(forwarded.completion == oldest, "a request is out of order");
+            }
         }
         assert!(!queue.has_requests());
         assert!(queue.take_batch().requests.is_empty());

@@ -94,6 +94,9 @@ fn long_keys_are_limited_by_their_bytes() {
             feed.publish(&key, false, || timestamp);
         }
         assert_eq!(queue.len(), keys_that_fit);
+
+        let gap = drain(&mut queue).expect_err("the evicted changes leave a gap");
+        assert_eq!(gap.end.offset, ChangeOffset(feed.end().offset.0 - keys_that_fit as u64));
         queue.skip_to(feed.end());
     }
 }

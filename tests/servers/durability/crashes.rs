@@ -235,6 +235,9 @@ fn try_read_line(connection: &mut BufReader<TcpStream>) -> Option<String> {
 }
 
 /// Clients that each overwrite a few keys of their own, with values of 20 KB.
+///
+/// The last of those writes are in the new log, so they would survive even an empty snapshot. Each
+/// write therefore also sets a small *marker* key, which is never overwritten.
 struct CompactionLoad {
     clients: u64,
     writes_per_client: u64,
@@ -254,7 +257,10 @@ fn check_compaction_under_load(load: CompactionLoad) {
         let mut connection = server.connect();
         for number in 0..load.writes_per_client {
             let key = format!("{client}:{}", number % KEYS_PER_CLIENT);
-            connection.set(key, format!("{number}:{padding}"));
+            let value = format!("{number}:{padding}");
+            let marker = format!("marker:{client}:{number}");
+            let request = ["MSET", &key, &value, &marker, ""].map(str::as_bytes);
+            assert_eq!(connection.call(&request), "+OK");
         }
     });
 
@@ -268,6 +274,9 @@ fn check_compaction_under_load(load: CompactionLoad) {
 
     server.options.clear();
     server.restart();
+
+    let key_count = load.clients * (KEYS_PER_CLIENT + load.writes_per_client);
+    server.connect().check(&format!("DBSIZE -> :{key_count}"));
     for client in 0..load.clients {
         let mut connection = server.connect();
         for number in load.writes_per_client - KEYS_PER_CLIENT..load.writes_per_client {

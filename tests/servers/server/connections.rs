@@ -141,11 +141,11 @@ fn a_long_pipeline_sent_before_reading_does_not_deadlock() {
     let (_server, mut connection) = start_and_connect(&[]);
 
     // These are 2.2 MB of requests, and 1 GB of replies.
-    check_long_pipeline(&mut connection, 100_000, &"v".repeat(10_000));
+    check_long_pipeline(&mut connection, 100_000, 10_000);
 
     // These are 22 MB of requests, and 17 MB of replies. The replies to one read do not fill the
     // write buffer, so the server has no unexecuted request left when its write blocks.
-    check_long_pipeline(&mut connection, 1_000_000, &"v".repeat(10));
+    check_long_pipeline(&mut connection, 1_000_000, 10);
 }
 
 #[test]
@@ -333,23 +333,31 @@ fn send_slowly(connection: &mut RawConnection, text: &str, pause: Duration) -> u
     text.len()
 }
 
-/// Sends `request_count` requests for `value` before it reads any reply, and checks that all the
-/// replies arrive.
-fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, value: &str) {
+/// Sends `request_count` requests for values of `value_len` bytes before it reads any reply, and
+/// checks that all the replies arrive in order.
+fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, value_len: usize) {
     // While the client does nothing, the server can read the rest of the pipeline.
     const DELAY_BEFORE_READING: Duration = Duration::from_millis(500);
+    // Each round of the pipeline reads these keys, whose values all differ.
+    const KEYS: &str = "abcdefghijklmnopqrstuvwxy";
 
-    connection.set("k", value);
-    connection.send(encode_pipeline("GET k").repeat(request_count));
+    let mut requests = Vec::new();
+    let mut replies = String::new();
+    for key in KEYS.chars().map(String::from) {
+        let value = key.repeat(value_len);
+        connection.set(&key, &value);
+        requests.extend(encode_pipeline(&format!("GET {key}")));
+        replies += &format!("${value_len}\r\n{value}\r\n");
+    }
+
+    let round_count = request_count / KEYS.len();
+    connection.send(requests.repeat(round_count));
     thread::sleep(DELAY_BEFORE_READING);
 
-    let reply_len = format!("${}\r\n{value}\r\n", value.len()).len();
-    let mut received_len = 0;
-    let mut buffer = vec![0; MIB];
-    while received_len < request_count * reply_len {
-        let len = connection.stream.read(&mut buffer).expect("read the replies");
-        assert!(len > 0, "the server closed the connection after {received_len} bytes");
-        received_len += len;
+    let mut received = vec![0; replies.len()];
+    for round in 0..round_count {
+        connection.stream.read_exact(&mut received).expect("read the replies");
+        assert!(received == replies.as_bytes(), "round {round} has other replies");
     }
     connection.check("PING -> +PONG");
 }

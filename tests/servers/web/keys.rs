@@ -155,7 +155,9 @@ fn list_keys(server: &Server, prefix: &str) -> Listing {
 
         listing.page_count += 1;
         for key in keys {
-            listing.keys.insert(key.as_str().unwrap().to_string());
+            let key = key.as_str().unwrap();
+            let is_new = listing.keys.insert(key.to_string());
+            assert!(is_new, "{key:.20} is listed twice");
         }
 
         cursor = page["cursor"].as_u64().unwrap();
