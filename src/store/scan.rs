@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
     use crate::store::digest::shard_of;
-    use crate::store::tests::{scan_all, write_next_version};
+    use crate::store::tests::{make_keys_in_one_bucket, scan_all, write_next_version};
 
     fn put(store: &KeyValueStore, key: &str) {
         write_next_version(store, key.as_bytes(), Some(b"v"));
@@ -185,6 +185,38 @@ mod tests {
             let stayed = distinct.iter().filter(|key| key.starts_with(b"stays:")).count();
             assert_eq!(stayed, 5_200, "count {count}");
         }
+    }
+
+    #[test]
+    fn a_shard_with_too_many_keys_for_one_chunk_is_scanned_in_two() {
+        assert_scanned_in_two_chunks(make_keys_in_one_bucket(CHUNK_KEYS_MAX + 10, 0));
+    }
+
+    #[test]
+    fn a_shard_with_too_many_bytes_for_one_chunk_is_scanned_in_two() {
+        const KEY_BYTES: usize = 60_000;
+
+        let key_count = CHUNK_BYTES_MAX / KEY_BYTES + 3;
+        assert_scanned_in_two_chunks(make_keys_in_one_bucket(key_count, KEY_BYTES));
+    }
+
+    /// Stores `keys`, which must share a shard, and asks for all of them at once.
+    fn assert_scanned_in_two_chunks(mut keys: Vec<Vec<u8>>) {
+        let store = KeyValueStore::new();
+        for key in &keys {
+            write_next_version(&store, key, Some(b"v"));
+        }
+
+        let shard_start = (shard_of(key_hash(&keys[0])) as u64) << SHARD_SHIFT;
+        let first = store.scan(shard_start, usize::MAX, 0);
+        let second = store.scan(first.next, usize::MAX, 0);
+        assert!(first.keys.len() < keys.len(), "the first chunk has no limit");
+
+        let chunks = first.keys.into_iter().chain(second.keys);
+        let mut scanned: Vec<Vec<u8>> = chunks.map(|(_cursor, key)| key.into_vec()).collect();
+        scanned.sort_unstable();
+        keys.sort_unstable();
+        assert!(scanned == keys, "the chunks have {} keys of {}", scanned.len(), keys.len());
     }
 
     #[test]

@@ -240,6 +240,7 @@ mod tests {
     use super::*;
     use crate::store::digest::shard_of;
     use crate::store::record::Record;
+    use crate::store::tests::make_keys_in_one_bucket;
 
     fn store_with(keys: &[Vec<u8>]) -> KeyValueStore {
         let store = KeyValueStore::new();
@@ -272,11 +273,12 @@ mod tests {
     proptest! {
         #[test]
         fn pages_are_bounded_and_add_up_to_the_whole_list(
-            mut keys in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..30), 1..200),
+            mut keys in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..30), 0..5),
+            in_one_bucket in prop::sample::subsequence(make_keys_in_one_bucket(50, 0), 1..20),
             bytes_max in 1usize..200,
         ) {
-            // Narrow the range of hashes, so that keys are more likely to share a bucket.
-            keys.retain(|key| key_hash(key) & 0x7fff < 200 || key.len() < 4);
+            // Random keys hardly ever share a bucket, so they would need no second page.
+            keys.extend(in_one_bucket);
             let store = store_with(&keys);
 
             for mut cursor in buckets_of(&keys) {
