@@ -4,8 +4,8 @@ use kvstore::command::operation::Operation;
 use kvstore::consensus::state_machine::transfer::StateTransfer;
 use kvstore::peers::messages::requests::PeerRequest;
 use kvstore::raft::{
-    AppendOutcome, EntryId, MemberChange, RequestVote, RequestVoteReply, SnapshotMeta, VoteKind,
-    WaitOutcome,
+    AppendEntriesReply, AppendOutcome, EntryId, MemberChange, RequestVote, RequestVoteReply,
+    SnapshotMeta, VoteKind, WaitOutcome,
 };
 
 use crate::cluster::{Cluster, append_entries, entry_id};
@@ -277,6 +277,7 @@ fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
 
     cluster.replicate(1, &[2]).append(1, 3);
     let slow_step = cluster.send_transfer_step(1, 3, &mut transfer);
+    let first_written = cluster.node(1).next_entry_id().index;
     for _ in 0..WRITTEN_MIB {
         cluster.forward_write(2, 1, Operation::put(b"large", &one_mib));
         cluster.replicate(1, &[2]);
@@ -290,4 +291,37 @@ fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
     }
     assert!(cluster.node_mut(1).next_transfer_step(3).is_none(), "another transfer is needed");
     assert_eq!(cluster.commit_index(3), cluster.commit_index(1));
+
+    // Now that the follower has caught up, the normal limit applies again.
+    cluster.put(1, "later").replicate(1, &[2, 3]);
+    assert!(cluster.node(1).log().get(first_written).is_none(), "the log has not shrunk");
+}
+
+/// Otherwise a follower whose transfer never ends would use up the leader's memory.
+#[test]
+fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
+    // Four of these fit into the limit of 256 MiB.
+    const COMMAND_BYTES: usize = 60 * 1024 * 1024;
+    let mut cluster = cluster_with_lagging_follower();
+    cluster.replicate(1, &[2]).append(1, 3);
+    cluster.send_transfer_step(1, 3, &mut StateTransfer::default());
+
+    // The test plays node 2 and the state machine. Zeros that are never read take no memory.
+    let leader = cluster.machine_mut(1);
+    let mut indexes = Vec::new();
+    for _ in 0..6 {
+        let index = leader.store_replica.raft.propose(vec![0; COMMAND_BYTES]).unwrap().index;
+        leader.write();
+        leader.sync(leader.disk.end());
+
+        let raft = &mut leader.store_replica.raft;
+        let request = raft.next_append_entries(2).unwrap();
+        let outcome = AppendOutcome::Accepted(index);
+        let reply = AppendEntriesReply { term: request.term, read_round: 0, outcome };
+        raft.handle_append_entries_reply(2, &request, &reply);
+        raft.mark_applied(index);
+        indexes.push(index);
+    }
+
+    assert_eq!(leader.replica().log().last_compacted.index, indexes[1]);
 }
