@@ -69,6 +69,7 @@ fn side_effects_are_recognized() {
     let examples = [
         "crate::base::locks::spawn(name, work);",
         "let now_ms = crate::base::clock::now_ms();",
+        "let now_ms = super::super::base::clock::now_ms();",
         "use crate::base::random::{Random, random_id};",
         "use std::sync::{Arc, Mutex};",
         "let now = ::std::time::Instant::now();",
@@ -108,7 +109,8 @@ fn find_side_effects<'a>(code: &'a str, permitted_imports: &[&str]) -> Vec<&'a s
         let Some((first_name, _)) = path.split_once("::") else { continue };
 
         let is_permitted = permitted_imports.iter().any(|import| is_within(path, import));
-        if CRATES.contains(&first_name) && !is_permitted {
+        let leaves_the_folder = CRATES.contains(&first_name) || path.contains("super::super");
+        if leaves_the_folder && !is_permitted {
             found.push(path);
         }
     }
