@@ -26,9 +26,8 @@ events! {
 
     EVENTUAL: RestartWithData, RestartEmpty, PowerLossLostWrites, BackupRestored, NodeForgotten,
         NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone, TombstoneDropped, ClockSetForward,
-        ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, QueueOverflowed,
-        WaitConfirmed;
-    EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated;
+        ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, WaitConfirmed;
+    EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated, QueueOverflowed;
     EXPIRY_UPDATES: ValueMissing, BatchRefused;
     TWO_CLUSTERS: DirectoryCopied;
     JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
@@ -45,6 +44,7 @@ events! {
         ForwardRefused, ForwardResubmitted, ForwardTimedOutInQueue, SiteLostPower, NewClusterForced,
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped;
     RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
+    TRANSFER_SIZE_LIMITS: TransferSplit;
 }
 
 /// How often each event has occurred, in one run or in several.

@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Compacts a node's log. This is not a fault in itself, but it leads to state transfers.
-    fn compact_log(&mut self, node: NodeIndex) {
+    pub fn compact_log(&mut self, node: NodeIndex) {
         if !self.nodes[node].is_up || !self.nodes[node].disk_works() {
             return;
         }

@@ -7,6 +7,8 @@
 use kvstore::raft::PersistentState;
 
 use super::cluster::{Cluster, NEVER, Settings};
+use super::links::TRANSFER_BATCH_BYTES;
+use super::workload::KEYS;
 use crate::coverage::Event;
 
 /// How many steps a newly founded cluster gets to add its members before the faults begin.
@@ -43,6 +45,36 @@ pub fn random_faults_with_large_values(cluster: &mut Cluster) {
     cluster.clients.padding = vec![0; LARGE_VALUE_BYTES];
     cluster.clients.share_a_follower = true;
     random_faults(cluster);
+}
+
+/// A node joins during random faults, and needs more data than one batch of a transfer holds.
+pub fn join_with_large_values(cluster: &mut Cluster) {
+    const STEPS: u64 = 300;
+    const STEPS_PER_FAULT: u64 = 50;
+
+    cluster.clients.padding = vec![0; TRANSFER_BATCH_BYTES / 2];
+    cluster.heal_network();
+    configure_and_start(cluster);
+    cluster.heal();
+
+    // Two values fill a batch, so write until the third key has a value too.
+    while KEYS.iter().any(|key| cluster.machines[0].store.get(key.as_bytes()).is_none()) {
+        cluster.check_liveness();
+    }
+
+    // After this, no log has those writes. The clients are stopped, so the values stay.
+    for node in cluster.node_indexes() {
+        cluster.compact_log(node);
+        cluster.kill(node);
+        cluster.start_if_down(node);
+    }
+    cluster.add_node(PersistentState::default());
+    cluster.run_with_faults(STEPS, STEPS_PER_FAULT);
+
+    cluster.heal();
+    cluster.check_liveness();
+    cluster.abandon_calls();
+    cluster.clients.check_linearizability();
 }
 
 /// Draws the settings of this run, and starts its first nodes.
