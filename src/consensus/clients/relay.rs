@@ -22,8 +22,8 @@
 //! # What is left out
 //!
 //! A `RENAME` is not relayed, and a transaction after `WATCH` cannot be, because its client does
-//! the reading. If A has no connection to spare, B keeps trying by itself. If A freezes, its
-//! reservations last until they time out, and leave fewer for the next leader.
+//! the reading. If A has no connection to spare, B keeps trying by itself. If A freezes, B's
+//! reservations for A last until they time out, and leave fewer for the next leader.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};
@@ -135,8 +135,9 @@ impl Relay {
     /// Whether the reply to a pre-vote of `candidate` has to wait for a relayed script.
     ///
     /// A leader that has resigned announces it with a pre-vote, and exits once it has the replies.
-    /// A real pre-vote looks the same, but the script may be waiting for that very election. A
-    /// leader resigns only if the other nodes are a majority, so only then does the reply wait.
+    /// A real pre-vote looks the same, but the script may be waiting for that very election. So
+    /// the reply waits only if the other nodes can elect a leader without `candidate`. If they
+    /// cannot, `candidate` would not have resigned.
     pub(crate) fn must_delay_pre_vote(&self, candidate: NodeId) -> bool {
         if !self.is_in_flight_to(candidate) {
             return false;

@@ -59,9 +59,9 @@ impl RelayConnection {
             connection.execute_all(&[&[b"AUTH", password]])?;
         }
 
-        // `READONLY` is for a leader of version 0.9 or earlier that has just resigned. Its script
-        // would wait for a read index until the node exits, and get no reply. Stale reads are safe
-        // in a script, because they only cause a conflict.
+        // `READONLY` is for a leader of version 0.9 or earlier that has just resigned. A script
+        // would otherwise wait there for a read index until the node exits, and get no reply. Stale
+        // reads are safe in a script, because they only cause a conflict.
         let info = connection.execute_all(&[&[b"READONLY"], &[b"INFO", b"server"]])?;
 
         // An address can stand for several machines, or pass to a node of another cluster.

@@ -7,9 +7,8 @@
 //!
 //! - *An exchange aims at a size in bytes.* Keys are spread evenly over the buckets, so the pages
 //!   that a round has compared predict the size of the next ones.
-//! - *Exchanges start small and double*, as in TCP's slow start: beyond 64 queries, one has at most
-//!   as many as all earlier ones together. A slow connection that breaks every few seconds still
-//!   gets as far as sending some records each time.
+//! - *Exchanges start with 64 queries, and at most double*, as in TCP's slow start. A slow
+//!   connection that breaks every few seconds still gets as far as sending some records each time.
 //!
 //! # What is left out
 //!

@@ -121,8 +121,8 @@ impl ReadLimits {
     }
 }
 
-/// Has a Raft node answer `reads` from its own copy, which is good enough for sizes. Otherwise a
-/// follower would wait for its leader once for each key that has expired since the `SCAN`.
+/// Sends `reads` so that a follower answers from its own copy, which is good enough for sizes.
+/// Otherwise it would wait for its leader once for each key that has expired since the `SCAN`.
 fn send_as_stale_reads(client: &mut Client, reads: Vec<Vec<&[u8]>>) -> Result<Vec<Response>> {
     let mut requests: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
     requests.extend(reads);
