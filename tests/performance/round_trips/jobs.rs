@@ -25,7 +25,7 @@ pub enum Job {
     Expire(usize),
     /// `kvstore export` of this many keys.
     Export(usize),
-    /// Likewise, while one key after the other expires.
+    /// Likewise, while as many other keys expire one after the other.
     ExportCache(usize),
     /// The restore of a backup with this many keys.
     Restore(usize),
@@ -61,7 +61,10 @@ impl Job {
             Job::Export(count) | Job::Restore(count) | Job::DeletePrefix(count) => {
                 put_keys(first, count, OLD_VALUE_BYTES);
             }
-            Job::ExportCache(count) => fill_cache(first, count),
+            Job::ExportCache(count) => {
+                put_keys(first, count, OLD_VALUE_BYTES);
+                fill_cache(first, count);
+            }
             Job::CatchUp(count) => overwrite_during_outage(first, last, count),
             Job::StateTransfer(count) => {
                 overwrite_during_outage(first, last, count);
@@ -93,8 +96,9 @@ impl Job {
                 let backup = run_kvstore(format!("export {tool_address}")).success();
                 assert_eq!(backup.matches("\r\nkey").count(), count);
             }
-            Job::ExportCache(_) => {
-                export(node, "").success();
+            Job::ExportCache(count) => {
+                let backup = export(node, "").success();
+                assert_eq!(backup.matches("\r\nkey").count(), count);
             }
             Job::Restore(_) => {
                 let backup = export(node, "").success();
@@ -149,10 +153,10 @@ fn expire(node: &Node, count: usize) {
     wait_for_reply(node, "DBSIZE", 0);
 }
 
-/// Writes `count` keys, of which one expires every three milliseconds from now on.
+/// Writes `count` keys, of which one expires every ten milliseconds from now on.
 fn fill_cache(node: &Node, count: usize) {
     let writes: Vec<String> =
-        (1..=count).map(|number| format!("SET cached{number} v PX {}", 3 * number)).collect();
+        (1..=count).map(|number| format!("SET cached{number} v PX {}", 10 * number)).collect();
     send_transaction(node, &writes);
 }
 

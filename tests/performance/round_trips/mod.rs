@@ -50,7 +50,7 @@ const BUDGETS: &[Budget] = &[
     Budget(Follower, Transaction(100, "INCR n"), &[(Forwards, 1), (Commits, 1)]),
     Budget(Follower, Contend(100, SCRIPT),       &[(Forwards, 400)]),
     Budget(Follower, DeletePrefix(3_000),        &[(Forwards, 20)]),
-    Budget(Follower, ExportCache(1_000),         &[(Forwards, 20)]),
+    Budget(Follower, ExportCache(500),           &[(Forwards, 20)]),
     Budget(Follower, StateTransfer(20_000),      &[(PeerRoundTrips, 150)]),
 ];
 
