@@ -417,7 +417,7 @@ impl<P: LinkProtocol> Dialer<P> {
         self.publish_sync_state();
 
         match step? {
-            None => self.send_hello(),
+            None => self.send_hello(now_ms),
             Some(Step::Wait { until_ms }) => {
                 Ok(Step::Wait { until_ms: until_ms.min(now_ms + HEARTBEAT_INTERVAL_MS) })
             }
@@ -425,8 +425,9 @@ impl<P: LinkProtocol> Dialer<P> {
         }
     }
 
-    fn send_hello(&self) -> Result<Step> {
+    fn send_hello(&mut self, now_ms: u64) -> Result<Step> {
         let hello = self.handler.hello_for_dial(self.peer.link_id, &self.peer.address())?;
+        self.protocol.before_hello(now_ms, &hello);
         Ok(Step::Send(vec![PeerRequest::Hello(hello)]))
     }
 

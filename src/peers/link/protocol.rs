@@ -18,12 +18,16 @@ use crate::peers::messages::requests::{PeerReply, PeerRequest};
 ///
 /// The dialer guarantees this order of calls:
 ///
-/// - Each connection starts with [`Self::on_handshake`], followed by calls of [`Self::next`].
+/// - Each connection starts with [`Self::before_hello`] and [`Self::on_handshake`], followed by
+///   calls of [`Self::next`].
 /// - After a [`Step::Send`], it calls [`Self::handle_replies`] or [`Self::on_disconnect`] before it
 ///   calls [`Self::next`] again.
 /// - After any error, including one that the protocol has returned, it calls
 ///   [`Self::on_disconnect`], and the connection is not used again.
 pub trait LinkProtocol {
+    /// Called with this node's own HELLO, just before it is sent.
+    fn before_hello(&mut self, _now_ms: u64, _own: &Hello) {}
+
     /// Called after every successful handshake: the first on a connection, and any repeated one.
     fn on_handshake(&mut self, now_ms: u64, peer: &Hello);
 

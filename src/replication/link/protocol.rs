@@ -60,6 +60,8 @@ pub struct EventualLinkProtocol {
     unchecked_timestamp: Option<Timestamp>,
     /// Whether the peer's last HELLO said that it is bootstrapping.
     peer_is_bootstrapping: bool,
+    /// Whether this node's last HELLO said so about itself.
+    has_announced_bootstrap: bool,
     /// Whether this node was bootstrapping when the link was created, and has not scheduled the
     /// round that must follow its bootstrap.
     owes_initial_sync: bool,
@@ -84,6 +86,7 @@ impl EventualLinkProtocol {
             paused_until_ms: None,
             unchecked_timestamp: None,
             peer_is_bootstrapping: false,
+            has_announced_bootstrap: false,
             owes_initial_sync,
             uncompared_run: None,
         }
@@ -139,18 +142,10 @@ impl EventualLinkProtocol {
 
         // The peer does not count the rounds of a bootstrapping node as a sync. It may be unready
         // until it gets one that counts, so that round skips the usual pause.
-        if self.is_initial_sync_due() {
+        if self.owes_initial_sync && !self.manager.bootstrap.is_needed() {
             self.owes_initial_sync = false;
             self.link.schedule_round(now_ms);
         }
-    }
-
-    /// Returns whether this node has finished its bootstrap, and still owes the peer a round.
-    ///
-    /// That round must directly follow the first HELLO that no longer says "bootstrapping". The
-    /// peer takes the HELLO after that one for the end of a sync, even if no round ran in between.
-    fn is_initial_sync_due(&self) -> bool {
-        self.owes_initial_sync && !self.manager.bootstrap.is_needed()
     }
 
     /// Returns a `PEER STABLE` request if one is due.
@@ -237,14 +232,18 @@ impl EventualLinkProtocol {
 }
 
 impl LinkProtocol for EventualLinkProtocol {
+    fn before_hello(&mut self, now_ms: u64, own: &Hello) {
+        // A round must directly follow the first HELLO that no longer says "bootstrapping". The
+        // peer takes the HELLO after that one for the end of a sync, even if no round has run.
+        if self.has_announced_bootstrap && !own.is_bootstrapping {
+            self.link.schedule_round(now_ms);
+        }
+        self.has_announced_bootstrap = own.is_bootstrapping;
+    }
+
     fn on_handshake(&mut self, now_ms: u64, hello: &Hello) {
         self.unchecked_timestamp = Some(hello.high_watermark);
         self.peer_is_bootstrapping = hello.is_bootstrapping;
-
-        // The bootstrap may have ended after the link's last step, but before its HELLO was built.
-        if self.is_initial_sync_due() {
-            self.link.schedule_round(now_ms);
-        }
 
         let is_new_incarnation = self.link.on_handshake(now_ms, hello);
         if is_new_incarnation {

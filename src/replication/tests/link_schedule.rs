@@ -4,6 +4,7 @@ use crossbeam_channel::Select;
 
 use super::{TestNode, durable_hello_from};
 use crate::peers::link::protocol::{LinkProtocol, Step};
+use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{PeerReply, PeerRequest, StableReply};
 use crate::replication::{EventualLinkProtocol, ReplicationManager};
 use crate::store::digest::{BUCKETS, SHARDS};
@@ -87,25 +88,21 @@ fn a_link_repeats_a_round_that_did_not_start_after_the_view_changed() {
 
 /// The peer takes the next HELLO for the end of a sync. Without a round before it, the peer would
 /// be ready without the records that this node got during its last round.
+///
+/// Only the HELLO counts: in a new cluster, a node stops announcing its bootstrap before it ends.
 #[test]
 fn a_round_follows_the_first_hello_after_a_bootstrap_whenever_that_ends() {
     for last_step in 0..20 {
         let node = TestNode::on_full_disk();
-        let bootstrap = &node.manager.bootstrap;
         let hello = durable_hello_from(3);
         node.receive_hello(&hello);
-        bootstrap.set_needed(true);
+        node.manager.bootstrap.set_needed(true);
         let mut protocol = node.protocol_for(3);
 
         let mut now_ms = 0;
         let mut has_announced_end = false;
         for step_number in 0.. {
-            let step = protocol.next(now_ms).expect("a step");
-            if step_number == last_step {
-                bootstrap.set_needed(false);
-            }
-
-            match step {
+            match protocol.next(now_ms).expect("a step") {
                 Some(Step::Wait { until_ms }) => now_ms = until_ms,
                 Some(Step::Send(requests)) => {
                     if has_announced_end && matches!(requests[0], PeerRequest::ShardDigests) {
@@ -116,7 +113,10 @@ fn a_round_follows_the_first_hello_after_a_bootstrap_whenever_that_ends() {
                 }
                 _ => {
                     assert!(!has_announced_end, "no round after a bootstrap of {last_step} steps");
-                    has_announced_end = !bootstrap.is_needed();
+                    has_announced_end = step_number >= last_step;
+
+                    let own = Hello { is_bootstrapping: !has_announced_end, ..Hello::default() };
+                    protocol.before_hello(now_ms, &own);
                     protocol.on_handshake(now_ms, &hello);
                 }
             }

@@ -111,6 +111,13 @@ fn checks_raise_no_false_alarm_for_a_member_that_no_node_knows() {
     simulate_random_faults(1_797_913_339);
 }
 
+/// Three nodes start together. One gets a key during its first round, and stops announcing its
+/// bootstrap in the HELLO that closes this round. Its peers must wait for another round.
+#[test]
+fn a_round_that_began_during_a_bootstrap_completes_no_sync() {
+    simulate_random_faults(5_900_183);
+}
+
 #[test]
 fn expiry_updates_of_long_values_reach_every_node() {
     let simulate = |seed| Cluster::simulate(random::with_expiry_updates, seed, Bug::None);
