@@ -106,6 +106,10 @@ impl RecordedLink {
 }
 
 impl LinkProtocol for RecordedLink {
+    fn before_hello(&mut self, now_ms: u64, own: &Hello) {
+        self.protocol.before_hello(now_ms, own);
+    }
+
     fn on_handshake(&mut self, now_ms: u64, peer: &Hello) {
         self.protocol.on_handshake(now_ms, peer);
     }
