@@ -85,6 +85,11 @@ impl Node {
         fs::create_dir(&destination).expect("create the data directory");
 
         for file in fs::read_dir(source).expect("list the data directory").flatten() {
+            // A node creates no folders, but an editor may have left one among the stored samples.
+            if file.path().is_dir() {
+                continue;
+            }
+
             let result = fs::copy(file.path(), destination.join(file.file_name()));
             // A running node may have renamed a temporary file since the listing.
             assert!(result.is_ok() || !file.path().exists(), "{result:?}");
