@@ -160,7 +160,7 @@ impl<'l> Workload<'l> {
 
     fn choose_step(&self, random: &mut Random) -> Step<'l> {
         // Such a step makes the node split the pipeline, so a fault can strike between the parts.
-        if self.has_large_values && random.below(20) == 0 {
+        if self.has_large_values && random.one_in(20) {
             let value = "x".repeat(LARGE_VALUE_BYTES);
             return Step::Unchecked(format!("SELECT 0; MSET big {value} bigger {value}; GET big"));
         }
