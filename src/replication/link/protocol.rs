@@ -170,6 +170,9 @@ impl EventualLinkProtocol {
         let peer_disk = DiskSpace::from_poll_reply(replies);
         self.link.set_peer_disk(peer_disk);
         if peer_disk == DiskSpace::Full {
+            // Poll again before the next round, however soon that comes. Only a refused poll tells
+            // the peer that a round leaves out the values, and must not count as a sync.
+            self.next_poll_ms = 0;
             return Ok(());
         }
 

@@ -124,6 +124,42 @@ fn a_round_follows_the_first_hello_after_a_bootstrap_whenever_that_ends() {
     }
 }
 
+/// Each HELLO makes the peer forget that it has refused a poll. Unless the link polls again, the
+/// peer takes a round that carries only deletes for a complete sync.
+#[test]
+fn every_round_to_a_full_disk_follows_a_poll() {
+    let node = TestNode::on_full_disk();
+    let hello = durable_hello_from(3);
+    node.receive_hello(&hello);
+    node.manager.bootstrap.set_needed(true);
+    let mut protocol = node.protocol_for(3);
+
+    let mut has_polled = false;
+    let mut round_count = 0;
+    for _ in 0..20 {
+        match protocol.next(0).expect("a step") {
+            Some(Step::Send(requests)) => {
+                let reply = if matches!(requests[0], PeerRequest::Stable { .. }) {
+                    has_polled = true;
+                    PeerReply::Error("MISCONF the disk is full".into())
+                } else {
+                    assert!(has_polled, "round {round_count} has no poll after its HELLO");
+                    round_count += 1;
+                    reply_to(&requests[0], EMPTY_DIGEST)
+                };
+                protocol.handle_replies(0, &requests, vec![reply]).expect("a valid reply");
+            }
+            // The end of the bootstrap starts a second round at once.
+            Some(Step::Wait { .. }) => node.manager.bootstrap.set_needed(false),
+            _ => {
+                has_polled = false;
+                protocol.on_handshake(0, &hello);
+            }
+        }
+    }
+    assert_eq!(round_count, 2);
+}
+
 /// Drives a link, and returns the times at which its first three anti-entropy rounds start.
 /// `before_step` is called with the current time before each step of the link.
 fn round_start_times(
