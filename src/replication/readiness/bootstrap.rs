@@ -263,10 +263,15 @@ impl Bootstrap {
     pub(crate) fn record_completed_sync(&self, link_id: LinkId, run_id: RunId) {
         let has_shown_data = lock(&self.sources).syncs.has_shown_data(link_id, run_id);
 
+        // The peer may have been empty when the round began, and found a source of its own since.
+        // Its records are then only the part of the data that has reached it so far.
+        let is_partial_copy = self.is_peer_bootstrapping(link_id);
+
         // The peer's only data may be this node's own writes, which a third node has passed on.
         // Ruling that out can mean visiting the whole store, so do it only during a bootstrap.
         let own_run_id = self.cluster.own_run_id();
         let has_data = has_shown_data
+            && !is_partial_copy
             && (!self.is_needed() || has_value_from_elsewhere(&self.store, own_run_id));
 
         let mut sources = lock(&self.sources);
@@ -275,6 +280,12 @@ impl Bootstrap {
         drop(sources);
 
         self.update();
+    }
+
+    /// Returns whether the link's peer has announced a bootstrap in its latest handshake.
+    fn is_peer_bootstrapping(&self, link_id: LinkId) -> bool {
+        let members = lock(self.cluster.members());
+        matches!(members.by_link.get(&link_id), Some(Member::Node(node)) if node.is_bootstrapping)
     }
 }
 

@@ -192,6 +192,7 @@ schedules! {
     readiness::nodes_stay_ready_while_a_late_node_bootstraps: 1, 1;
     readiness::a_node_syncs_its_peers_soon_after_its_bootstrap: 1, 20;
     readiness::two_new_nodes_wait_for_the_node_with_the_data: 2, 200;
+    readiness::a_peer_that_finds_data_during_its_round_is_no_source: 2, 50;
     readiness::a_local_write_does_not_end_a_bootstrap: 2, 20;
     readiness::nodes_become_ready_under_constant_writes: 1, 4;
     readiness::a_node_does_not_wait_for_peers_that_cannot_dial_it: 2, 2;

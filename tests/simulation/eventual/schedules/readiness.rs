@@ -5,12 +5,15 @@
 //! never happens, the operator is stuck. These schedules look for both mistakes in
 //! `src/replication/readiness/bootstrap.rs`.
 
+use kvstore::peers::messages::requests::PeerRequest;
+
 use super::{A, B, C, StorageMix};
 use crate::eventual::clients::{KEYS, Key};
 use crate::eventual::cluster::Cluster;
 use crate::eventual::machine::Address;
 use crate::eventual::machine::Storage::{Durable, InMemory};
 use crate::eventual::node::has_value;
+use crate::eventual::transport::Message;
 use crate::network::NodeIndex;
 
 /// B starts while its seed A is down, gives up, and becomes ready as a new cluster. When A returns,
@@ -116,6 +119,50 @@ pub fn two_new_nodes_wait_for_the_node_with_the_data(cluster: &mut Cluster) {
 
     assert!(is_ready(cluster, A), "A never becomes ready");
     assert!(is_ready(cluster, B), "B never becomes ready");
+}
+
+/// B waits for its seed A, which has the data and is unreachable. C knows only B, so it does not
+/// announce a bootstrap until A dials it. That happens during a round from C to B, which then
+/// passes on a part of the data. B must not take that part for a full copy.
+pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluster) {
+    // B and C stop before their first tick, so only A is running.
+    cluster.heal_network();
+    cluster.add_node(Durable, &[C]);
+    cluster.add_node(Durable, &[A]);
+    cluster.add_node(Durable, &[B]);
+    cluster.crash(B);
+    cluster.crash(C);
+    cluster.run_for(12_000, 1_000);
+    cluster.put_all_keys(A);
+    cluster.fsync(A);
+    cluster.crash(A);
+
+    cluster.partition(A, &[B]);
+    cluster.restart(B);
+    cluster.restart(C);
+    cluster.run_for(700, 10);
+
+    // C's second round with B stays open while A dials C.
+    let starts_round = |message: &Message| {
+        message.connection.from == C && matches!(message.requests(), [PeerRequest::ShardDigests])
+    };
+    cluster.run_until_in_flight(3_000, 5, starts_round);
+    cluster.delay_message(1_000, starts_round).expect("C starts a round");
+
+    // A is lost as soon as C has a part of its data.
+    cluster.restart(A);
+    cluster.run_until(1_000, 5, |cluster| cluster.nodes[C].store.size().keys > 0);
+    cluster.crash(A);
+    for _ in 0..60 {
+        cluster.tick(50);
+        check_has_data_if_ready(cluster, B, &[]);
+    }
+    assert!(cluster.nodes[B].store.size().keys > 0, "C has passed nothing on");
+
+    cluster.restart(A);
+    cluster.run_until(20_000, 50, are_all_ready);
+    assert!(is_ready(cluster, B), "B never becomes ready");
+    check_has_data_if_ready(cluster, B, &[]);
 }
 
 /// B starts with the seeds A, which has the data but cannot dial B, and C, which is empty. A client
