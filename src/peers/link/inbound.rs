@@ -63,8 +63,8 @@ impl InboundConnection {
     /// Returns whether `hello`, a repeated handshake on this connection, means that the peer has
     /// sent all its data. A link repeats its HELLO when it has finished an anti-entropy round.
     fn is_sync_completed_by(&self, hello: &Hello) -> bool {
-        // A bootstrapping peer had no data to send, and one that sent only deletes has held back
-        // its values.
+        // A bootstrapping peer has at most a part of the data, and one that sent only deletes has
+        // held back its values.
         self.hello.run_id == hello.run_id
             && !self.hello.is_bootstrapping
             && !self.sends_only_deletes.load(Ordering::Relaxed)

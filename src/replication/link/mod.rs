@@ -269,8 +269,8 @@ impl Link {
             self.sync_state = SyncState::Connected;
         }
 
-        // A round counts only after its closing HELLO. A graceful stop waits for `acked`, and if
-        // the process ended before that HELLO, a bootstrapping peer would wait for it forever.
+        // `acked` covers a round only after its closing HELLO. A graceful stop waits for `acked`,
+        // so the process cannot end while a bootstrapping peer still needs that HELLO.
         self.advance_acked_if_live();
 
         let needs_round = !self.is_live() || now_ms >= self.next_round_ms;
@@ -456,7 +456,7 @@ impl Link {
         self.sync_state = SyncState::Live;
         self.finished_round = Some(round);
 
-        // The next HELLO tells the peer that its sync is complete.
+        // The next HELLO tells the peer that the round is over.
         self.phase = Phase::Handshake;
     }
 }

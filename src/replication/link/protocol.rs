@@ -60,7 +60,7 @@ pub struct EventualLinkProtocol {
     unchecked_timestamp: Option<Timestamp>,
     /// Whether the peer's last HELLO said that it is bootstrapping.
     peer_is_bootstrapping: bool,
-    /// Whether this node's last HELLO said so about itself.
+    /// Whether this node's last HELLO said that this node is bootstrapping.
     has_announced_bootstrap: bool,
     /// Whether this node was bootstrapping when the link was created, and has not scheduled the
     /// round that must follow its bootstrap.
