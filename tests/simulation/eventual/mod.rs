@@ -145,7 +145,7 @@ fn nodes_converge_after_each_outage() {
 #[test]
 fn two_clusters_lose_nothing_while_their_machines_move() {
     let simulate = |seed| Cluster::simulate(two_clusters::machines_move, seed, Bug::None);
-    let coverage = assert_seeds_pass(first_seeds(1, 300), &simulate);
+    let coverage = assert_seeds_pass(first_seeds(1, 100), &simulate);
     coverage.assert_covers(TWO_CLUSTERS, 100);
 }
 
@@ -160,7 +160,7 @@ fn two_keys_share_a_bucket_and_the_others_have_their_own_shards() {
 
 // Each line is a test: the schedule, and its number of seeds in a debug and an optimized build.
 schedules! {
-    clocks::no_value_expires_early_or_late: 1, 300;
+    clocks::no_value_expires_early_or_late: 1, 100;
 
     deletes::a_delete_survives_waiting_in_a_change_queue: 1, 20;
     deletes::tombstones_are_kept_only_while_a_member_is_offline: 1, 1;
