@@ -258,20 +258,24 @@ impl Bootstrap {
         lock(&self.sources).syncs.record_data(link_id, run_id);
     }
 
-    /// Records that the link's peer, in its incarnation `run_id`, has nothing more to send for this
-    /// node's initial sync.
+    /// Records that the link's peer, in its incarnation `run_id`, has completed a sync, unless that
+    /// sync has brought only a part of this node's first copy.
     pub(crate) fn record_completed_sync(&self, link_id: LinkId, run_id: RunId) {
         let has_shown_data = lock(&self.sources).syncs.has_shown_data(link_id, run_id);
 
         // The peer may have been empty when the round began, and found a source of its own since.
-        // Its records are then only the part of the data that has reached it so far.
-        let is_partial_copy = self.is_peer_bootstrapping(link_id);
+        // It has then passed on only a part of the data, and even its earlier syncs are outdated.
+        let is_partial_copy = has_shown_data && self.is_peer_bootstrapping(link_id);
+        if is_partial_copy && self.is_needed() {
+            lock(&self.sources).syncs.forget_completed(link_id);
+            self.update();
+            return;
+        }
 
         // The peer's only data may be this node's own writes, which a third node has passed on.
         // Ruling that out can mean visiting the whole store, so do it only during a bootstrap.
         let own_run_id = self.cluster.own_run_id();
         let has_data = has_shown_data
-            && !is_partial_copy
             && (!self.is_needed() || has_value_from_elsewhere(&self.store, own_run_id));
 
         let mut sources = lock(&self.sources);

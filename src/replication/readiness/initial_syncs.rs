@@ -64,6 +64,11 @@ impl InitialSyncs {
         self.by_link.entry(link_id).or_default().completed = Some(sync);
     }
 
+    /// Treats the link's peer as if it had never completed a sync.
+    pub(super) fn forget_completed(&mut self, link_id: LinkId) {
+        self.by_link.entry(link_id).or_default().completed = None;
+    }
+
     /// Forgets the peers that no longer have a link.
     pub(super) fn retain_links(&mut self, links: &LinksById) {
         self.by_link.retain(|link_id, _| links.contains_key(link_id));

@@ -8,6 +8,7 @@
 use kvstore::peers::messages::requests::PeerRequest;
 
 use super::{A, B, C, StorageMix};
+use crate::eventual::awaited_data::SEED_WAIT_MS;
 use crate::eventual::clients::{KEYS, Key};
 use crate::eventual::cluster::Cluster;
 use crate::eventual::machine::Address;
@@ -153,7 +154,7 @@ pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluste
     cluster.restart(A);
     cluster.run_until(1_000, 5, |cluster| cluster.nodes[C].store.size().keys > 0);
     cluster.crash(A);
-    for _ in 0..60 {
+    for _ in (0..SEED_WAIT_MS + 2_000).step_by(50) {
         cluster.tick(50);
         check_has_data_if_ready(cluster, B, &[]);
     }
