@@ -270,7 +270,7 @@ impl Link {
         }
 
         // `acked` covers a round only after its closing HELLO. A graceful stop waits for `acked`,
-        // so the process cannot end while a bootstrapping peer still needs that HELLO.
+        // and so for this HELLO, without which a bootstrapping peer would stay unready.
         self.advance_acked_if_live();
 
         let needs_round = !self.is_live() || now_ms >= self.next_round_ms;

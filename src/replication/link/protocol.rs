@@ -170,8 +170,8 @@ impl EventualLinkProtocol {
         let peer_disk = DiskSpace::from_poll_reply(replies);
         self.link.set_peer_disk(peer_disk);
         if peer_disk == DiskSpace::Full {
-            // Poll again before the next round, however soon that comes. Only a refused poll tells
-            // the peer that a round leaves out the values, and must not count as a sync.
+            // Poll again before the next round, however soon that comes. The round will leave out
+            // the values, but the peer counts it as a sync unless it has just refused a poll.
             self.next_poll_ms = 0;
             return Ok(());
         }

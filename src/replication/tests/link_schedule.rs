@@ -89,7 +89,7 @@ fn a_link_repeats_a_round_that_did_not_start_after_the_view_changed() {
 /// The peer takes the next HELLO for the end of a sync. Without a round before it, the peer would
 /// be ready without the records that this node got during its last round.
 ///
-/// The bootstrap itself goes on throughout, as it may in a new cluster. Only the HELLOs change.
+/// This node stops announcing its bootstrap while that is still running, as in a new cluster.
 #[test]
 fn a_round_follows_the_first_hello_that_announces_no_bootstrap() {
     for last_step in 0..20 {
