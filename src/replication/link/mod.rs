@@ -269,8 +269,8 @@ impl Link {
             self.sync_state = SyncState::Connected;
         }
 
-        // `acked` covers a round only after its closing HELLO. A graceful stop waits for `acked`,
-        // and so for this HELLO, without which a bootstrapping peer would stay unready.
+        // `acked` covers a round only after its closing HELLO. A bootstrapping peer needs that
+        // HELLO to become ready, and a graceful stop waits only for `acked`.
         self.advance_acked_if_live();
 
         let needs_round = !self.is_live() || now_ms >= self.next_round_ms;

@@ -258,16 +258,16 @@ impl Bootstrap {
         lock(&self.sources).syncs.record_data(link_id, run_id);
     }
 
-    /// Records that the link's peer, in its incarnation `run_id`, has completed a sync, unless that
-    /// sync has brought only a part of this node's first copy.
+    /// Records that the link's peer, in its incarnation `run_id`, has completed a sync. While both
+    /// nodes are bootstrapping, a sync with data does not count, and cancels any earlier one.
     pub(crate) fn record_completed_sync(&self, link_id: LinkId, run_id: RunId) {
         let has_shown_data = lock(&self.sources).syncs.has_shown_data(link_id, run_id);
 
         // The peer may have been empty when the round began, and found a source of its own since.
-        // It has then passed on only a part of the data, and even its earlier syncs are outdated.
+        // Its records may then be just a part of the data, and the cluster no longer looks empty.
         let is_partial_copy = has_shown_data && self.is_peer_bootstrapping(link_id);
         if is_partial_copy && self.is_needed() {
-            lock(&self.sources).syncs.forget_completed(link_id);
+            lock(&self.sources).syncs.reset(link_id);
             self.update();
             return;
         }

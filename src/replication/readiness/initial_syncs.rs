@@ -64,9 +64,12 @@ impl InitialSyncs {
         self.by_link.entry(link_id).or_default().completed = Some(sync);
     }
 
-    /// Treats the link's peer as if it had never completed a sync.
-    pub(super) fn forget_completed(&mut self, link_id: LinkId) {
-        self.by_link.entry(link_id).or_default().completed = None;
+    /// Forgets the completed sync of a peer that has begun to bootstrap, and expects none from it
+    /// for now. That bootstrap may never end, and another peer's copy is just as good.
+    pub(super) fn reset(&mut self, link_id: LinkId) {
+        let sync = self.by_link.entry(link_id).or_default();
+        sync.completed = None;
+        sync.awaited_run = None;
     }
 
     /// Forgets the peers that no longer have a link.

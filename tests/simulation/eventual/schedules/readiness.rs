@@ -160,9 +160,16 @@ pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluste
     }
     assert!(cluster.nodes[B].store.size().keys > 0, "C has passed nothing on");
 
+    // A's copy is enough for B, even while the rest of the data cannot reach C.
+    cluster.heal_partitions();
+    cluster.partition(A, &[C]);
     cluster.restart(A);
-    cluster.run_until(20_000, 50, are_all_ready);
-    assert!(is_ready(cluster, B), "B never becomes ready");
+    for _ in 0..60 {
+        cluster.delay_message(50, |message| message.is_batch_from(B));
+        cluster.tick(50);
+    }
+    assert!(is_ready(cluster, B), "B still waits for C");
+    assert!(!is_ready(cluster, C));
     check_has_data_if_ready(cluster, B, &[]);
 }
 
