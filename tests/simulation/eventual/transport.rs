@@ -169,4 +169,15 @@ impl Cluster {
         self.net.in_flight.insert(later, message.clone());
         Some(message)
     }
+
+    /// Adds `delay_ms` to every message in flight that satisfies `predicate`. Unlike
+    /// [`Self::delay_message`], this also holds back the duplicate of a batch.
+    pub fn delay_all_messages(&mut self, delay_ms: u64, predicate: impl Fn(&Message) -> bool) {
+        for (mut arrival, message) in std::mem::take(&mut self.net.in_flight) {
+            if predicate(&message) {
+                arrival.time_ms += delay_ms;
+            }
+            self.net.in_flight.insert(arrival, message);
+        }
+    }
 }

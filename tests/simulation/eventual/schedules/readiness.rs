@@ -165,7 +165,7 @@ pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluste
     cluster.partition(A, &[C]);
     cluster.restart(A);
     for _ in 0..60 {
-        cluster.delay_message(50, |message| message.is_batch_from(B));
+        cluster.delay_all_messages(50, |message| message.is_batch_from(B));
         cluster.tick(50);
     }
     assert!(is_ready(cluster, B), "B still waits for C");
