@@ -2,6 +2,7 @@
 //!
 //! - Nodes exchange only what has changed: after an outage, after an interrupted anti-entropy
 //!   round, and when only an expiry is updated. An idle cluster exchanges almost nothing.
+//! - A new node receives the data about once, however many members send it.
 //! - A peer that is down or silent does not slow clients down, and costs a bounded amount of
 //!   memory.
 //!
@@ -22,7 +23,7 @@ use kvstore::store::record::HEADER_BYTES;
 use crate::common::{
     FAULT_INJECTION, MIB, Node, RawConnection, Server, WAIT_TIMEOUT, assert_ok, encode_pipeline,
     free_port, have_proc, listen, lock_measurements, measure_with_retries, median, never_reply,
-    put_all, query, replication_number, resident_bytes, start_in_memory, start_linked,
+    peer_row, put_all, query, replication_number, resident_bytes, start_in_memory, start_linked,
     start_pair_with_keys, test_cases, wait_for_peer_state, wait_for_reply, wait_for_value,
     wait_until, wait_until_linked,
 };
@@ -64,6 +65,38 @@ fn check_only_differences_are_sent(key_count: usize) {
     for traffic in traffic_by_node {
         assert!(traffic.sent_bytes < BYTES_MAX && traffic.received_bytes < BYTES_MAX);
     }
+}
+
+/// Every member begins an anti-entropy round with a new node at once. If they did not share the
+/// work, the node would receive a copy from each, and take longer to join a larger cluster.
+#[test]
+fn a_new_node_receives_the_data_less_than_twice() {
+    const MEMBER_COUNT: usize = 6;
+    const KEY_COUNT: usize = 2_000;
+    const VALUE_BYTES: usize = 4_000;
+
+    let _alone = lock_measurements();
+    let members: [Node; MEMBER_COUNT] = start_in_memory(&[]);
+    let value = "v".repeat(VALUE_BYTES);
+    put_all(&members[0], (0..KEY_COUNT).map(|number| format!("key{number} {value}")));
+    for member in &members {
+        wait_for_reply(member, "DBSIZE", KEY_COUNT);
+    }
+
+    let new_node = Node::memory().peer(members[0].port).start();
+    for member in &members {
+        wait_until_linked([member, &new_node]);
+    }
+    wait_for_reply(&new_node, "DBSIZE", KEY_COUNT);
+
+    // The node receives replies on its own links, and requests on those of the members.
+    let mut received_bytes = Traffic::read(&new_node).received_bytes;
+    for member in &members {
+        received_bytes += count_bytes_sent_to(member, &new_node);
+    }
+    let copies = received_bytes as f64 / (KEY_COUNT * VALUE_BYTES) as f64;
+    println!("a node that joins {MEMBER_COUNT} members receives {copies:.2} times the data");
+    assert!((1.0..2.0).contains(&copies));
 }
 
 /// If an interrupted anti-entropy round had to send everything again, a large store might never
@@ -233,6 +266,13 @@ fn sum_traffic(nodes: &[Node]) -> u64 {
         bytes += traffic.sent_bytes + traffic.received_bytes;
     }
     bytes
+}
+
+/// Returns how many bytes `sender` has sent on its link to `receiver`.
+fn count_bytes_sent_to(sender: &Server, receiver: &Server) -> u64 {
+    let row = peer_row(sender, receiver.port).expect("the nodes are linked");
+    let bytes = row.split_whitespace().find_map(|field| field.strip_prefix("sent_bytes="));
+    bytes.expect("find sent_bytes").parse().expect("sent_bytes is a number")
 }
 
 /// Makes `second` refuse its peers, and waits until `first` has noticed.

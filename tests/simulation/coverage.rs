@@ -28,10 +28,10 @@ events! {
         NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone, TombstoneDropped, ClockSetForward,
         ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, WaitConfirmed;
     EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated, QueueOverflowed;
-    EXPIRY_UPDATES: ValueMissing, BatchRefused;
+    EXPIRY_UPDATES: ValueMissing;
     TWO_CLUSTERS: DirectoryCopied;
     JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
-        CrashAfterFirstBatch;
+        CrashAfterFirstBatch, BatchRefused;
     OUTAGES: CatchUpAwaited, EqualTimestampsCompared;
 
     RAFT: ClusterFounded, MessageBlocked, Partition, Killed, PowerLost, UnsyncedRecordsLost, Paused,
