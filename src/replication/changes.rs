@@ -20,10 +20,14 @@
 //!
 //! # Bounded memory
 //!
-//! If C is down for an hour, its channel must not grow for an hour, and writers must not block
-//! either. So a writer that finds a channel full evicts the *oldest* change. The newest change is
-//! always delivered, so the worker is certain to notice the [`Gap`] in the offsets. It then falls
-//! back to anti-entropy, which finds the missing writes by comparing the two stores.
+//! Suppose that C is connected, but receives more slowly than A's clients write. Its channel must
+//! not grow forever, and writers must not block either. So a writer that finds a channel full
+//! evicts the *oldest* change. The newest change is always delivered, so the worker is certain to
+//! notice the [`Gap`] in the offsets. It then falls back to anti-entropy, which finds the missing
+//! writes by comparing the two stores.
+//!
+//! The channel of a peer that is down fills up too, but its worker need not notice a gap. On every
+//! new connection, the worker skips the whole queue, and starts with anti-entropy.
 //!
 //! The limit applies to each channel. So every peer that is down costs one full channel of memory,
 //! and every link adds one send to the cost of a write.

@@ -5,9 +5,15 @@
 //! ([`crate::store::digest`]). A client could choose keys that all fall into one bucket, whose list
 //! would then be as long as the store.
 //!
-//! Long lists are therefore sent in pages, and both nodes need only a bounded amount of memory. A
-//! page holds the smallest keys after a cursor, and its last key is the cursor for the next page
-//! (keyset pagination). That stays correct while clients add and delete keys.
+//! Long lists are therefore sent in pages, which bounds the size of a reply. A page holds the
+//! smallest keys after a cursor, and its last key is the cursor for the next page (keyset
+//! pagination). That stays correct while clients add and delete keys.
+//!
+//! # What is left out
+//!
+//! Pages do not bound the memory of the node that runs the round. It queues a copy of every key
+//! that the peer lacks in the range of a page, or in a bucket that is empty on the peer. If all
+//! keys fall into one bucket, that can be every key of the store, though none of the values.
 
 use std::collections::{BTreeMap, HashMap};
 

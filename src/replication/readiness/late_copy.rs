@@ -1,8 +1,9 @@
 //! A first copy of the data that begins after the bootstrap has ended.
 //!
-//! Nodes B and C start empty while their seed A is down. After ten seconds they assume that the
-//! cluster is new, and serve. Then A returns with a million keys. While those arrive, B has an
-//! arbitrary part of them, just as during an ordinary [bootstrap](super::bootstrap). The rule is:
+//! Nodes B and C start empty while their seed A is down. They answer clients from the start. After
+//! ten seconds they assume that the cluster is new, and `/readyz` succeeds. Then A returns with a
+//! million keys. While those arrive, B has an arbitrary part of them, just as during an ordinary
+//! [bootstrap](super::bootstrap). The rule is:
 //!
 //! 1. A node that has given up on a seed *expects a copy*, until every seed has sent it a complete
 //!    sync.

@@ -1,9 +1,12 @@
 //! Whether this node may serve a request, and whether `/readyz` succeeds.
 //!
 //! A node in eventual mode normally answers from its own store, whatever its peers are doing. There
-//! are two exceptions. A node that has just started may lack most of the data, so its "not found"
-//! would be wrong. And a node that its peers have shut out would acknowledge writes that never
-//! spread.
+//! are three exceptions:
+//!
+//! - A node that has just started may lack most of the data, so its "not found" would be wrong.
+//! - A node that its peers have shut out would acknowledge writes that never spread.
+//! - An in-memory node that has just started without `--peer` cannot tell yet whether it is alone.
+//!   Only a lone node may accept `INCR`, so such a command waits, although `/readyz` succeeds.
 //!
 //! | file | decides |
 //! |---|---|
@@ -11,10 +14,10 @@
 //! | [`initial_syncs`] | which peers have sent all of their data |
 //! | [`late_copy`] | whether data that arrives after the bootstrap reopens it |
 //! | [`read_gate`] | which commands must wait meanwhile |
-//! | [`write_gate`] | whether this node must refuse writes |
+//! | [`write_gate`] | whether this node must refuse or delay writes |
 //!
-//! Every request passes a gate, so each verdict is cached in an atomic. While a node is ready, a
-//! request takes no lock here.
+//! Every request passes a gate, so each verdict is cached in an atomic. Outside these three cases,
+//! a gate lets a request pass without taking a lock.
 
 pub mod bootstrap;
 mod initial_syncs;

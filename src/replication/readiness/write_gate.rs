@@ -77,12 +77,13 @@ impl fmt::Display for FenceReason {
     }
 }
 
-/// Whether a write depends on the old value of its key.
+/// Whether a node that has members may accept a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteKind {
-    /// The write ignores the old value, like `SET` or `DEL`.
+    /// Any node may accept the write, like `SET` or `DEL`. It need not be a blind write: `EXPIRE`
+    /// and `SET KEEPTTL` use the old record too, and can undo a concurrent write on another node.
     Blind,
-    /// The write is computed from the old value, like `INCR`.
+    /// Only a node without members may accept the write, like `INCR` or `SET NX`.
     ReadModifyWrite,
 }
 
@@ -109,9 +110,9 @@ impl WriteGate {
         self.admit(WriteKind::Blind)
     }
 
-    /// Like [`Self::check_not_fenced`], for a write that depends on the old value. On an in-memory
-    /// node that has just started, this first waits until [`Cluster::has_members`] can be trusted.
-    /// The caller must still refuse the write if there are members.
+    /// Like [`Self::check_not_fenced`], for a read-modify-write. On an in-memory node that has just
+    /// started, this first waits until [`Cluster::has_members`] can be trusted. The caller must
+    /// still refuse the write if there are members.
     #[inline]
     pub(crate) fn prepare_read_modify_write(&self) -> Result<()> {
         self.admit(WriteKind::ReadModifyWrite)
