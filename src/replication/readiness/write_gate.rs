@@ -82,7 +82,7 @@ impl fmt::Display for FenceReason {
 enum WriteKind {
     /// Any node may accept the write, like `SET` or `DEL`. It need not be a blind write: `EXPIRE`
     /// and `SET KEEPTTL` use the old record too, and can undo a concurrent write on another node.
-    Blind,
+    Ordinary,
     /// Only a node without members may accept the write, like `INCR` or `SET NX`.
     ReadModifyWrite,
 }
@@ -107,7 +107,7 @@ impl WriteGate {
     /// Fails if this node is fenced, because a write would never be replicated.
     #[inline]
     pub fn check_not_fenced(&self) -> Result<()> {
-        self.admit(WriteKind::Blind)
+        self.admit(WriteKind::Ordinary)
     }
 
     /// Like [`Self::check_not_fenced`], for a read-modify-write. On an in-memory node that has just
@@ -132,7 +132,7 @@ impl WriteGate {
         if self.is_fenced.load(Ordering::SeqCst) {
             return false;
         }
-        kind == WriteKind::Blind || !self.is_membership_unknown.load(Ordering::Relaxed)
+        kind == WriteKind::Ordinary || !self.is_membership_unknown.load(Ordering::Relaxed)
     }
 
     /// Admits or refuses a write while the gate is closed. After a restart, first waits briefly for
