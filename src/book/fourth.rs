@@ -139,29 +139,38 @@ struct OwnerReply {
 /// `fourth ask PORT REQUEST` sends one request to a node, and prints the reply.
 ///
 /// `fourth grow NODES` computes how many keys move when a cluster of that size gains a node.
-fn main() -> io::Result<()> {
+fn main() {
     let args: Vec<String> = env::args().skip(1).collect();
-    match args.as_slice() {
-        [command, port, request @ ..] if command == "ask" => run_client(port, request),
-        [command, node_count] if command == "grow" => compare_placements(node_count),
-        [port, peers @ ..] if port.parse::<u16>().is_ok() => run_server(port, peers),
-        _ => Err(io::Error::other(USAGE)),
+    if let Err(error) = run(&args) {
+        eprintln!("{error}");
+        process::exit(1);
     }
 }
 
-fn run_client(port: &str, args: &[String]) -> io::Result<()> {
+fn run(args: &[String]) -> io::Result<()> {
+    match args {
+        [command, port, request @ ..] if command == "ask" => run_client(parse_port(port)?, request),
+        [command, node_count] if command == "grow" => compare_placements(node_count),
+        [port, peers @ ..] => run_server(parse_port(port)?, peers),
+        [] => Err(io::Error::other(USAGE)),
+    }
+}
+
+fn run_client(port: u16, args: &[String]) -> io::Result<()> {
     let request = args.join(" ");
     if request.contains('\n') {
         return Err(io::Error::other("a request must not contain a line break"));
     }
 
-    let reply = round_trip(resolve(&format!("localhost:{port}"))?, &request, CLIENT_TIMEOUT)?;
+    let address = resolve(&format!("localhost:{port}"))?;
+    let reply =
+        round_trip(address, &request, CLIENT_TIMEOUT).map_err(|error| cannot_reach(port, error))?;
     println!("{reply}");
     Ok(())
 }
 
 /// Builds the ring, and then starts a thread for each incoming connection.
-fn run_server(port: &str, peers: &[String]) -> io::Result<()> {
+fn run_server(port: u16, peers: &[String]) -> io::Result<()> {
     // The judge sets `ADDRESS`, because the other nodes reach this one through a proxy.
     let address = resolve(&env::var("ADDRESS").unwrap_or(format!("localhost:{port}")))?;
     let mut members = BTreeSet::from([address]);
@@ -175,7 +184,8 @@ fn run_server(port: &str, peers: &[String]) -> io::Result<()> {
 
     // Bind before opening the log. The log is named after the port, so this keeps a second process
     // from using the same file.
-    let listener = TcpListener::bind(format!("127.0.0.1:{port}"))?;
+    let listener =
+        TcpListener::bind(("127.0.0.1", port)).map_err(|error| cannot_listen(port, error))?;
     let node = Arc::new(Node {
         address,
         ring: Ring::new(&members, VIRTUAL_NODES),
@@ -445,11 +455,12 @@ fn newest_record(replies: &[OwnerReply]) -> Record {
 /// `<key> <timestamp> [<value>]`.
 impl Storage {
     /// Opens the write-ahead log, and rebuilds the records by replaying it.
-    fn recover(port: &str) -> io::Result<Storage> {
+    fn recover(port: u16) -> io::Result<Storage> {
         let data_dir = env::var("DATA_DIR").unwrap_or("target".into());
         let path = format!("{data_dir}/fourth-{port}.log");
-        let mut log =
-            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        let opened =
+            File::options().read(true).write(true).create(true).truncate(false).open(&path);
+        let mut log = opened.map_err(|error| cannot_open(&path, error))?;
 
         let mut records = HashMap::new();
         let mut max_timestamp = 0;
@@ -582,6 +593,27 @@ fn print_comparison(
     let fewest = keys_by_node.values().min().unwrap_or(&0);
     let most = keys_by_node.values().max().unwrap_or(&0);
     println!("{name:<25}{moved:>6}{fewest:>15}{most:>14}");
+}
+
+// Messages for slips, such as a node that is started twice.
+
+fn parse_port(text: &str) -> io::Result<u16> {
+    let message = format!("{text} is not a port, such as 9000\n{USAGE}");
+    text.parse().map_err(|_| io::Error::other(message))
+}
+
+fn cannot_listen(port: u16, error: io::Error) -> io::Error {
+    let advice = "Stop the program that uses it, or choose another port.";
+    io::Error::other(format!("cannot listen on port {port}: {error}. {advice}"))
+}
+
+fn cannot_reach(port: u16, error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot reach the node on port {port}: {error}. Is it running?"))
+}
+
+fn cannot_open(path: &str, error: io::Error) -> io::Error {
+    let advice = "Start the node in the project's top folder, or set DATA_DIR to a folder.";
+    io::Error::other(format!("cannot open {path}: {error}. {advice}"))
 }
 
 // The rest of the file is encoding and parsing.

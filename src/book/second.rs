@@ -1,5 +1,6 @@
 //! An eventually consistent key-value store in one file. It fixes five of the six faults of
-//! `first.rs`, so read that file first. `second.md` has a reading order and experiments.
+//! `first.rs`, so read that file first. Chapter 4 of the book, `second.md`, has experiments and a
+//! reading order.
 //!
 //! One client writes `red` on node A while another writes `blue` to the same key on node B. Each
 //! write gets a *version*, and every node keeps the write with the highest one. So A and B end up
@@ -97,21 +98,32 @@ enum ReplyFormat {
     Resp,
 }
 
+const USAGE: &str = "usage: second PORT [PEER ...], or second ask PORT REQUEST";
+
 /// `second PORT [PEER …]` runs a node. Each peer is an address such as `localhost:8081`.
 ///
 /// `second ask PORT REQUEST` sends one request to a node, and prints the reply.
-fn main() -> io::Result<()> {
+fn main() {
     let args: Vec<String> = env::args().skip(1).collect();
-    match args.as_slice() {
-        [command, port, request @ ..] if command == "ask" => run_client(port, request),
-        [port, peers @ ..] => run_server(port.parse().map_err(io::Error::other)?, peers.to_vec()),
-        [] => Err(io::Error::other("usage: second PORT [PEER ...], or second ask PORT REQUEST")),
+    if let Err(error) = run(&args) {
+        eprintln!("{error}");
+        process::exit(1);
     }
 }
 
-fn run_client(port: &str, args: &[String]) -> io::Result<()> {
-    let stream = TcpStream::connect(format!("127.0.0.1:{port}"))?;
-    let mut reply = round_trip(&stream, &encode_request(args))?;
+fn run(args: &[String]) -> io::Result<()> {
+    match args {
+        [command, port, request @ ..] if command == "ask" => run_client(parse_port(port)?, request),
+        [port, peers @ ..] => run_server(parse_port(port)?, parse_peers(peers)?),
+        [] => Err(io::Error::other(USAGE)),
+    }
+}
+
+fn run_client(port: u16, args: &[String]) -> io::Result<()> {
+    let stream = TcpStream::connect(("127.0.0.1", port));
+    let mut reply = stream
+        .and_then(|stream| round_trip(&stream, &encode_request(args)))
+        .map_err(|error| cannot_reach(port, error))?;
     reply.push(b'\n');
     io::stdout().write_all(&reply)
 }
@@ -120,7 +132,8 @@ fn run_client(port: &str, args: &[String]) -> io::Result<()> {
 fn run_server(port: u16, peers: Vec<String>) -> io::Result<()> {
     // Bind before opening the log. The log is named after the port, so this keeps a second process
     // from using the same file.
-    let listener = TcpListener::bind(format!("127.0.0.1:{port}"))?;
+    let listener =
+        TcpListener::bind(("127.0.0.1", port)).map_err(|error| cannot_listen(port, error))?;
     let node = Arc::new(Mutex::new(Node::recover(port)?));
 
     for peer in peers {
@@ -178,8 +191,9 @@ impl Node {
         let path = format!("{data_dir}/second-{port}.log");
 
         // Do not open the file in append mode, in which Windows refuses to shorten it.
-        let mut log =
-            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        let opened =
+            File::options().read(true).write(true).create(true).truncate(false).open(&path);
+        let mut log = opened.map_err(|error| cannot_open(&path, error))?;
 
         let mut node = Node { port, ..Node::default() };
         let mut input = BufReader::new(&log);
@@ -357,6 +371,37 @@ fn run_anti_entropy_round(peer: &TcpStream, node: &Mutex<Node>) -> io::Result<()
 fn round_trip(mut stream: &TcpStream, request: &[u8]) -> io::Result<Bytes> {
     stream.write_all(request)?;
     read_resp_string(&mut BufReader::new(stream))
+}
+
+// Messages for slips, such as a node that is started twice.
+
+fn parse_port(text: &str) -> io::Result<u16> {
+    let message = format!("{text} is not a port, such as 9000\n{USAGE}");
+    text.parse().map_err(|_| io::Error::other(message))
+}
+
+fn parse_peers(peers: &[String]) -> io::Result<Vec<String>> {
+    for peer in peers {
+        if peer.starts_with('-') || !peer.contains(':') {
+            let message = format!("{peer} is not a peer, such as localhost:9001\n{USAGE}");
+            return Err(io::Error::other(message));
+        }
+    }
+    Ok(peers.to_vec())
+}
+
+fn cannot_listen(port: u16, error: io::Error) -> io::Error {
+    let advice = "Stop the program that uses it, or choose another port.";
+    io::Error::other(format!("cannot listen on port {port}: {error}. {advice}"))
+}
+
+fn cannot_reach(port: u16, error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot reach the node on port {port}: {error}. Is it running?"))
+}
+
+fn cannot_open(path: &str, error: io::Error) -> io::Error {
+    let advice = "Start the node in the project's top folder, or set DATA_DIR to a folder.";
+    io::Error::other(format!("cannot open {path}: {error}. {advice}"))
 }
 
 // The rest of the file is encoding and parsing.

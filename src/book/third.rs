@@ -1,6 +1,6 @@
-//! A key-value store in one file, replicated with Raft. Read `first.rs` before it. `third.md` has
-//! a reading order and experiments. This file is also the solution to `write_raft.md`, so if you
-//! want to write Raft yourself, do that first.
+//! A key-value store in one file, replicated with Raft. Read `first.rs` before it. Chapters 6 to 9
+//! of the book, from `third.md` on, have experiments and a reading order. This file is also the
+//! solution to `write_raft.md`, so if you want to write Raft yourself, do that first.
 //!
 //! Two clients send `INCR visits` at the same time, one to node A and one to node B. They must not
 //! get the same number. So the nodes elect a *leader*, which puts all requests in one order: the
@@ -180,20 +180,29 @@ type Connections = HashMap<String, TcpStream>;
 
 // Threads and network I/O. The rules of Raft follow below, in `impl Replica`.
 
+const USAGE: &str = "usage: third PORT [PEER ...], or third ask PORT REQUEST";
+
 /// `third PORT [PEER …]` runs a node. The peers must be all other nodes of the cluster, each as an
 /// address such as `localhost:8081`.
 ///
 /// `third ask PORT REQUEST` sends one request to a node, and prints the reply.
-fn main() -> io::Result<()> {
+fn main() {
     let args: Vec<String> = env::args().skip(1).collect();
-    match args.as_slice() {
-        [command, port, request @ ..] if command == "ask" => run_client(port, request),
-        [port, peers @ ..] => run_server(port, peers.to_vec()),
-        [] => Err(io::Error::other("usage: third PORT [PEER ...], or third ask PORT REQUEST")),
+    if let Err(error) = run(&args) {
+        eprintln!("{error}");
+        process::exit(1);
     }
 }
 
-fn run_client(port: &str, args: &[String]) -> io::Result<()> {
+fn run(args: &[String]) -> io::Result<()> {
+    match args {
+        [command, port, request @ ..] if command == "ask" => run_client(parse_port(port)?, request),
+        [port, peers @ ..] => run_server(parse_port(port)?, parse_peers(peers)?),
+        [] => Err(io::Error::other(USAGE)),
+    }
+}
+
+fn run_client(port: u16, args: &[String]) -> io::Result<()> {
     let request = args.join(" ");
     if request.contains('\n') {
         return Err(io::Error::other("a request must not contain a line break"));
@@ -206,22 +215,25 @@ fn run_client(port: &str, args: &[String]) -> io::Result<()> {
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
             println!("{OUTCOME_UNKNOWN}");
         }
-        Err(error) => return Err(error),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+            return Err(cannot_reach(port, error));
+        }
+        Err(error) => return Err(lost_connection(port, error)),
     }
     Ok(())
 }
 
 /// Starts a replication worker for each peer, the election timer, and then a thread for each
 /// incoming connection.
-fn run_server(port: &str, peers: Vec<String>) -> io::Result<()> {
+fn run_server(port: u16, peers: Vec<String>) -> io::Result<()> {
     // Bind before opening the write-ahead log. The file is named after the port, so this keeps a
     // second process from using the same file.
-    let listen_address = format!("127.0.0.1:{port}");
-    let listener = TcpListener::bind(&listen_address)?;
-    let replica = Replica::recover(port)?;
+    let listener =
+        TcpListener::bind(("127.0.0.1", port)).map_err(|error| cannot_listen(port, error))?;
+    let replica = Replica::recover(&port.to_string())?;
 
     // A node that is its own peer would count its vote twice.
-    if peers.contains(&replica.address) || peers.contains(&listen_address) {
+    if peers.contains(&replica.address) || peers.contains(&format!("127.0.0.1:{port}")) {
         return Err(io::Error::other("this node is listed as its own peer; list only the others"));
     }
     let replica = Arc::new(Mutex::new(replica));
@@ -793,8 +805,9 @@ impl Replica {
         let path = format!("{data_dir}/third-{port}.log");
 
         // Do not open the file in append mode, in which Windows refuses to shorten it.
-        let mut wal =
-            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        let opened =
+            File::options().read(true).write(true).create(true).truncate(false).open(&path);
+        let mut wal = opened.map_err(|error| cannot_open(&path, error))?;
 
         let mut term = 0;
         let mut voted_for = None;
@@ -1000,4 +1013,40 @@ fn print_line(line: &str) {
     if !cfg!(test) {
         let _ = writeln!(io::stdout(), "{line}");
     }
+}
+
+// The rest of the file only explains slips, such as a node that is started twice.
+
+fn parse_port(text: &str) -> io::Result<u16> {
+    let message = format!("{text} is not a port, such as 9000\n{USAGE}");
+    text.parse().map_err(|_| io::Error::other(message))
+}
+
+fn parse_peers(peers: &[String]) -> io::Result<Vec<String>> {
+    for peer in peers {
+        if peer.starts_with('-') || !peer.contains(':') {
+            let message = format!("{peer} is not a peer, such as localhost:9001\n{USAGE}");
+            return Err(io::Error::other(message));
+        }
+    }
+    Ok(peers.to_vec())
+}
+
+fn cannot_listen(port: u16, error: io::Error) -> io::Error {
+    let advice = "Stop the program that uses it, or choose another port.";
+    io::Error::other(format!("cannot listen on port {port}: {error}. {advice}"))
+}
+
+fn cannot_reach(port: u16, error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot reach the node on port {port}: {error}. Is it running?"))
+}
+
+fn lost_connection(port: u16, error: io::Error) -> io::Error {
+    let warning = "The request may still take effect.";
+    io::Error::other(format!("lost the connection to the node on port {port}: {error}. {warning}"))
+}
+
+fn cannot_open(path: &str, error: io::Error) -> io::Error {
+    let advice = "Start the node in the project's top folder, or set DATA_DIR to a folder.";
+    io::Error::other(format!("cannot open {path}: {error}. {advice}"))
 }
