@@ -1,13 +1,15 @@
-//! Checks that the answers in `real_raft.md` are true.
+//! Checks that the answers in `real_raft.md` and `raft_rules.md` are true.
 //!
-//! The lesson tells its reader to change a line of the real Raft, and shows how a script then
-//! fails. Trying that takes a build, which `.ci/mutants` does for every planted bug. So each answer
-//! must equal such a bug: its line, its test, and the text in its `.output` file.
+//! The first page quotes scripts. The second tells its reader to change a line of the real Raft,
+//! and shows how a script then fails. Trying that takes a build, which `.ci/mutants` does for every
+//! planted bug. So each answer must equal such a bug: its line, its test, and the text in its
+//! `.output` file.
 
 use crate::function_body;
 use crate::sources::read;
 
-const PAGE: &str = "src/book/real_raft.md";
+const SCRIPTS_PAGE: &str = "src/book/real_raft.md";
+const RULES_PAGE: &str = "src/book/raft_rules.md";
 
 /// Returns the text between the first `start` and the next `end`.
 #[track_caller]
@@ -17,13 +19,13 @@ fn between<'t>(text: &'t str, start: &str, end: &str) -> &'t str {
     inside
 }
 
-fn read_section(title: &str) -> String {
-    between(&read(PAGE), &format!("\n## {title}\n"), "\n## ").into()
+fn read_section(page: &str, title: &str) -> String {
+    between(&read(page), &format!("\n## {title}\n"), "\n## ").into()
 }
 
 /// Returns the questions of a section, each with its answer.
-fn read_questions(title: &str) -> Vec<String> {
-    read_section(title).split("\n### ").skip(1).map(String::from).collect()
+fn read_questions(page: &str, title: &str) -> Vec<String> {
+    read_section(page, title).split("\n### ").skip(1).map(String::from).collect()
 }
 
 /// Returns the parts of `text` that are between backticks.
@@ -38,8 +40,23 @@ fn find_file<'t>(text: &'t str, extension: &str) -> &'t str {
 }
 
 #[test]
+fn the_notation_is_explained_with_blocks_of_a_script() {
+    let section = read_section(SCRIPTS_PAGE, "The notation");
+    let name = find_file(&section, ".txt");
+    let script = read(format!("tests/raft_traces/scripts/{name}"));
+
+    let blocks: Vec<&str> = section.split("```text\n").skip(1).collect();
+    assert_eq!(blocks.len(), 4);
+
+    for block in blocks {
+        let (quoted, _) = block.split_once("```").expect("the end of the block");
+        assert!(script.contains(quoted), "{SCRIPTS_PAGE}: {name} lacks:\n{quoted}");
+    }
+}
+
+#[test]
 fn each_prediction_quotes_lines_of_its_script_in_their_order() {
-    let questions = read_questions("Predict the scripts");
+    let questions = read_questions(SCRIPTS_PAGE, "Predict the scripts");
     assert_eq!(questions.len(), 3);
 
     for question in &questions {
@@ -50,32 +67,42 @@ fn each_prediction_quotes_lines_of_its_script_in_their_order() {
         let mut remaining = script.lines().map(str::trim);
         for part in [situation, answer] {
             for quoted in between(part, "```text\n", "```").lines() {
-                assert!(remaining.any(|line| line == quoted), "{PAGE}: {name} lacks: {quoted}");
+                let is_found = remaining.any(|line| line == quoted);
+                assert!(is_found, "{SCRIPTS_PAGE}: {name} lacks: {quoted}");
             }
         }
     }
 }
 
+/// A link to a line still works after the code has moved, but leads to the wrong place.
 #[test]
-fn each_function_to_read_is_in_its_file() {
-    let section = read_section("Read the rules");
+fn each_link_to_a_function_leads_to_its_first_line() {
+    let mut link_count = 0;
+    let mut corrections = Vec::new();
+    for definition in read(RULES_PAGE).lines().filter(|line| line.contains(".rs#L")) {
+        let function = between(definition, "[`", "`]");
+        let file = between(definition, ": ../", "#L");
 
-    let mut function_count = 0;
-    for row in section.lines().filter(|line| line.contains("| [`")) {
-        let file = find_file(row, ".rs");
-        let source = read(file);
-        for function in code_spans(row).skip(1) {
-            assert!(function_body(&source, function).is_some(), "{PAGE}: {file} lacks {function}");
-            function_count += 1;
+        let source = read(format!("src/{file}"));
+        let signature = format!("fn {function}(");
+        let Some(index) = source.lines().position(|line| line.contains(&signature)) else {
+            panic!("{RULES_PAGE}: {file} lacks `{function}`");
+        };
+
+        let correct = format!("[`{function}`]: ../{file}#L{}", index + 1);
+        if definition != correct {
+            corrections.push(correct);
         }
+        link_count += 1;
     }
 
-    assert!(function_count > 20, "only {function_count} functions were found");
+    assert!(link_count > 20, "only {link_count} links were found");
+    assert!(corrections.is_empty(), "{RULES_PAGE} must end with:\n{}", corrections.join("\n"));
 }
 
 #[test]
 fn each_broken_rule_is_a_planted_bug() {
-    let answers = read_questions("Break the rules");
+    let answers = read_questions(RULES_PAGE, "Break the rules");
     assert_eq!(answers.len(), 4);
 
     for answer in &answers {
@@ -88,12 +115,12 @@ fn each_broken_rule_is_a_planted_bug() {
         let (_, hunk) = patch.split_once("@@\n").expect("a hunk");
         let old_line = between(hunk, "-", "\n").trim();
         let new_line = between(hunk, "\n+", "\n").trim();
-        assert_eq!(hunk.lines().count(), 2, "{PAGE} needs {patch_path} to change one line");
+        assert_eq!(hunk.lines().count(), 2, "{RULES_PAGE} needs {patch_path} to change one line");
 
         let function = between(answer, "In `", "`");
         let source = read(file);
         let has_line = function_body(&source, function).is_some_and(|body| body.contains(old_line));
-        assert!(has_line, "{PAGE}: {patch_path} does not change `{function}`");
+        assert!(has_line, "{RULES_PAGE}: {patch_path} does not change `{function}`");
 
         for expected in [
             format!("[`{file}`]"),
@@ -101,9 +128,9 @@ fn each_broken_rule_is_a_planted_bug() {
             format!("`cargo test --test raft_traces -- --exact {test}`"),
             format!("_{test}.txt`]"),
             format!("```text\n{output}```"),
-            format!("`git restore {file}`"),
         ] {
-            assert!(answer.contains(&expected), "{PAGE} must show for {patch_path}:\n{expected}");
+            let is_shown = answer.contains(&expected);
+            assert!(is_shown, "{RULES_PAGE} must show for {patch_path}:\n{expected}");
         }
     }
 }

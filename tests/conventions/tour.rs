@@ -1,4 +1,4 @@
-//! Checks that the tour and the first three lessons show the code as it is.
+//! Checks that the tour and the chapters about the small stores show the code as it is.
 //!
 //! Suppose that someone reorders two steps of a write. The tour would go on explaining the old
 //! order, and its readers would believe it. So each `rust` block of a page must follow a caption
@@ -14,7 +14,15 @@ use crate::sources::{find_files, is_identifier_char, is_test_file, read, relativ
 const OMISSION: &str = "// …";
 
 /// The lessons that quote their single-file stores.
-const LESSONS: [&str; 3] = ["src/book/first.md", "src/book/second.md", "src/book/third.md"];
+const LESSONS: [&str; 7] = [
+    "src/book/first.md",
+    "src/book/second.md",
+    "src/book/merging.md",
+    "src/book/third.md",
+    "src/book/raft_log.md",
+    "src/book/raft_crash.md",
+    "src/book/raft_clients.md",
+];
 
 /// A `rust` block of the tour or of a lesson.
 struct Excerpt {
