@@ -32,6 +32,29 @@ fn the_table_of_the_put_path_matches_the_code() {
     }
 }
 
+/// The map of the source begins with the way from the first store's design into the server.
+#[test]
+fn the_map_of_the_source_names_functions_that_exist() {
+    let map = read("src/README.md");
+    let (entrance, _) = map.split_once("\n## ").expect("a section after the introduction");
+
+    let mut function_count = 0;
+    for row in entrance.lines().filter(|line| line.starts_with('|')) {
+        // Every second part lies between backticks: first the file, and then its functions.
+        let mut names = row.split('`').skip(1).step_by(2);
+        let Some(file) = names.next() else { continue };
+
+        let code = read(format!("src/{file}"));
+        for function in names {
+            assert!(function_body(&code, function).is_some(), "{file} lacks `{function}`");
+            function_count += 1;
+        }
+    }
+
+    assert!(function_count >= 10, "only {function_count} functions were found");
+    assert!(read("src/lib.rs").contains("# The path of a `PUT`"), "the map cites this heading");
+}
+
 #[test]
 fn the_tables_of_a_write_and_a_read_in_raft_mode_match_the_code() {
     let tables = read_call_tables("src/consensus/mod.rs");
@@ -59,14 +82,14 @@ fn the_table_of_a_leaders_stop_matches_the_code() {
 
 #[test]
 fn the_tour_recommends_the_raft_files_of_those_tables() {
-    let tour = read("src/book/tour/raft.md");
+    let tour = read("src/book/tour/more_raft.md");
     let (_, last_section) = tour.split_once("## Files to read whole").expect("a reading list");
     let (reading_list, _) = last_section.split_once("\n---\n").expect("a footer");
 
     for CallTableRow { file, .. } in read_call_tables("src/consensus/mod.rs").iter().flatten() {
         let path = match file.strip_prefix("../") {
             Some(path) if path.starts_with("raft/") => format!("src/{path}"),
-            // The store is the subject of an earlier chapter.
+            // The store is the subject of an earlier page.
             Some(_) => continue,
             None => format!("src/consensus/{file}"),
         };
