@@ -19,9 +19,9 @@ import tempfile
 import time
 from pathlib import Path
 
-# The narrowest window in which each log is beside its node.
-WIDTH = 800
-HEIGHT = 1100
+# The layout of a phone, so that the animation is legible on one. Each log is below its node.
+WIDTH = 456
+HEIGHT = 1200
 MARGIN = 8
 FRAMES_PER_SECOND = 10
 BYTES_MAX = 1_500_000
