@@ -4,9 +4,11 @@
 //! Everything compiles, so only a test that reads the source as text can notice. The tests here
 //! cover the layout of the repository, line lengths, references from the documentation to the code,
 //! and a few design rules. The other files here check the links of the manual, the excerpts in its
-//! tour, and the tables of calls. `layering.rs` checks the imports between modules.
+//! tour, its glossary, the tables of calls, and the copy buttons of the book. `layering.rs` checks
+//! the imports between modules.
 
 mod call_tables;
+mod glossary;
 mod links;
 #[path = "../mutants/mod.rs"]
 mod mutants;
@@ -17,6 +19,7 @@ mod skip;
 #[path = "../common/sources.rs"]
 mod sources;
 mod tour;
+mod transcripts;
 
 use std::path::{Path, PathBuf};
 
