@@ -9,6 +9,10 @@
 # stay valid. There it wraps each linked file in a page of its own: `leader.rs` in `leader.rs.md`.
 #
 # This script must work with bash 3.2 and the tools of macOS.
+
+# `sh SCRIPT` ignores the first line, and may start a shell that lacks the features of bash.
+[ -n "${BASH_VERSION-}" ] || exec bash "$0" "$@"
+
 set -euo pipefail
 CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -18,23 +22,77 @@ pages=$book/pages
 sidebar=$pages/SUMMARY.md
 # The target of a link to a file that needs a wrapper. A web address has a colon.
 wrapped_target='[^ :()]+\.(rs|sh|txt|patch)'
+# Such a target may end with the number of a line.
+line_anchor='(#L[0-9]+)?'
+
+# mdBook gives each block of code a button that copies all of it, but prompts and output cannot be
+# pasted into a shell. So this filter splits each `console` or `text` block. A command gets a block
+# of its own, whose prompt is drawn by book.css. Output gets no <code>, and so no button.
+split_transcripts() {
+    awk '
+        function escape(text) {
+            gsub(/&/, "\\&amp;", text)
+            gsub(/</, "\\&lt;", text)
+            gsub(/>/, "\\&gt;", text)
+            return text
+        }
+
+        # Prints the current line as output. The class hljs has the colours of code in each theme.
+        function print_output(    tags) {
+            tags = in_output ? "" : "<pre class=\"output\"><samp class=\"hljs\">"
+            print indent tags escape(substr($0, length(indent) + 1))
+            in_output = 1
+        }
+
+        function end_output() {
+            if (in_output) print indent "</samp></pre>"
+            in_output = 0
+        }
+
+        # Prints the command on the current line, and reads the lines on which it continues.
+        function print_command(    prompt, command) {
+            prompt = $1
+            command = substr($0, length(indent prompt) + 2)
+            while (command ~ /\\$/ && (getline) > 0) command = command "\n" $0
+
+            end_output()
+            printf "%s<pre class=\"command\">", indent
+            printf "<code class=\"nohighlight\" data-prompt=\"%s\">", escape(prompt)
+            print escape(command) "</code></pre>"
+        }
+
+        /^ *```(console|text)$/ {
+            in_block = 1
+            indent = substr($0, 1, index($0, "`") - 1)
+            print indent "<div class=\"transcript\">\n"
+            next
+        }
+        !in_block { print; next }
+        /^ *```$/ { end_output(); print "\n" indent "</div>"; in_block = 0; next }
+
+        # The prompts of a shell, such as `$` or `1$`, and of the client, such as `>` or `[3](TX)>`.
+        /^ *[0-9]?\$ / || /^ *(\[[0-9]+\])?(\(TX\))?> / { print_command(); next }
+        { print_output() }
+    '
+}
 
 # Copies a page, and redirects its links to the wrappers. A link is either `[label]: target` or
 # `[text](target)`.
 copy_page() {
     local page=$1
     mkdir -p "$pages/$(dirname "$page")"
-    sed -E -e "s/^(\[.*\]: $wrapped_target)\$/\1.md/" \
-        -e "s/(\]\($wrapped_target)\)/\1.md)/g" "$page" >"$pages/$page"
+    sed -E -e "s/^(\[.*\]: $wrapped_target)$line_anchor\$/\1.md\3/" \
+        -e "s/(\]\($wrapped_target)$line_anchor\)/\1.md\3)/g" "$page" |
+        split_transcripts >"$pages/$page"
 }
 
 # Prints the files to which a page links and which need a wrapper, as paths in the repository.
 print_linked_files() {
-    local page=$1 target
+    local page=$1 target link=$wrapped_target$line_anchor
     # grep fails if the page has no such link.
-    { grep -oE "\]: $wrapped_target\$|\]\($wrapped_target\)" "$page" || true; } | tr -d ']:() ' |
+    { grep -oE "\]: $link\$|\]\($link\)" "$page" || true; } | tr -d ']:() ' |
         while read -r target; do
-            target=$repository/$(dirname "$page")/$target
+            target=$repository/$(dirname "$page")/${target%#*}
             if [[ ! -f $target ]]; then
                 echo "$page links to a file that does not exist: $target" >&2
                 exit 1
@@ -58,6 +116,9 @@ add_wrapper() {
     mkdir -p "$(dirname "$pages/$file")"
     printf "# %s\n\n\`%s\`\n\n%s\n" "$title" "$file" "$(cat)" >"$pages/$file.md"
     echo "  - [$title]($file.md)" >>"$sidebar"
+
+    # Code and scripts would crowd the lessons out of the search results.
+    echo "\"$file.md\".enable = false" >>"$book/book.toml"
 }
 
 # Wraps a script such as `08_figure_8.txt`.
@@ -81,9 +142,6 @@ wrap_code() {
         print_code_block "$file" "${file##*.}"
         echo '</div>'
     } | add_wrapper "$file" "$title"
-
-    # Code would crowd the lessons out of the search results.
-    echo "\"$file.md\".enable = false" >>"$book/book.toml"
 }
 
 if ! command -v mdbook >/dev/null; then
@@ -95,7 +153,8 @@ fi
 
 rm -rf "$book"
 mkdir -p "$pages/src/book"
-cp src/book/book.toml src/book/assets/book.css "$book"
+sed 's/^src = .*/src = "pages"/' src/book/book.toml >"$book/book.toml"
+cp src/book/assets/book.css "$book"
 cp -R src/book/assets "$pages/src/book"
 find src/book/patches -name '*.patch' >"$book/files"
 

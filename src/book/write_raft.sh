@@ -6,6 +6,10 @@
 #
 # The exit code is 0 on success, 1 if the stage is not passed, and 2 if the command cannot be used.
 # This script must work with bash 3.2 and the sed and grep of macOS.
+
+# `sh SCRIPT` ignores the first line, and may start a shell that lacks the features of bash.
+[ -n "${BASH_VERSION-}" ] || exec bash "$0" "$@"
+
 set -euo pipefail
 CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
