@@ -1,8 +1,8 @@
-//! The commands of `practical_raft.md` print what the page shows.
+//! The commands of the chapters of Practical Raft print what the pages show.
 //!
-//! Each block runs in a new shell, so none can rely on the variables of another. The sections run
-//! side by side, because they mostly wait. Each has a folder and ports of its own, and gets to its
-//! starting point as a reader who is lost would.
+//! Each block runs in a new shell, so none can rely on the variables of another. The chapters run
+//! side by side, because they mostly wait. Each has a folder and ports of its own, so none can rely
+//! on the files of another.
 
 use std::fs;
 use std::net::TcpStream;
@@ -12,9 +12,10 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{STEPS, assert_simulation_passes, find_blocks, is_excerpt_of, read_section};
+use super::{STEPS, assert_simulation_passes, chapter_name, find_blocks, is_excerpt_of};
+use crate::common::sources::read;
 use crate::common::{
-    Output, Terminal, assert_has, free_ports, have, in_threads, repository, require, run,
+    Output, Terminal, assert_has, free_ports, have, in_threads, is_like, repository, require, run,
     shell_quote,
 };
 use crate::exercises::read_book_file;
@@ -22,7 +23,7 @@ use crate::exercises::read_book_file;
 const PAGE_PORTS: [&str; 3] = ["7101", "7102", "7103"];
 
 /// The lines of output whose count depends on timing, with the counts that bear out the text. Every
-/// other line must be exactly as on the page.
+/// other line must be as on the page, where `…` matches any text.
 const VARYING_LINES: [(&str, RangeInclusive<u32>); 7] = [
     ("fsyncs of the leader: 1001", 1001..=1020),
     // On a fast disk, few writes share an fsync.
@@ -42,8 +43,7 @@ struct Checkout {
 }
 
 impl Checkout {
-    /// Builds the store with the patches before that of `step`.
-    fn before_step(step: usize) -> Checkout {
+    fn new() -> Checkout {
         let checkout = Checkout { folder: tempfile::tempdir().unwrap(), first_port: free_ports(3) };
         let book = checkout.folder.path().join("src/book");
         fs::create_dir_all(&book).unwrap();
@@ -52,17 +52,11 @@ impl Checkout {
         }
         let functions = checkout.replace_ports(&read_book_file("practical_nodes.sh"));
         fs::write(book.join("practical_nodes.sh"), functions).unwrap();
-
-        let page = read_book_file("practical_raft.md");
-        let blocks = find_blocks(&page, "sh");
-        if step == 1 {
-            checkout.run(blocks[0]).success();
-        } else {
-            let recovery = blocks.iter().find(|block| block.contains("in 1 2;")).expect("a loop");
-            let finished: Vec<String> = (1..step).map(|step| step.to_string()).collect();
-            checkout.run(&recovery.replace("1 2", &finished.join(" "))).success();
-        }
         checkout
+    }
+
+    fn read_store(&self) -> String {
+        read(self.folder.path().join("practical/third.rs"))
     }
 
     fn replace_ports(&self, text: &str) -> String {
@@ -109,7 +103,8 @@ impl Checkout {
 
 fn is_line_like(printed: &str, shown: &str) -> bool {
     let Some((_, counts)) = VARYING_LINES.iter().find(|(line, _)| *line == shown) else {
-        return printed == shown;
+        // `uniq -c` indents its counts differently on each system.
+        return is_like(printed.trim_start(), shown.trim_start());
     };
 
     let label = shown.trim_end_matches(|character: char| character.is_ascii_digit());
@@ -117,14 +112,18 @@ fn is_line_like(printed: &str, shown: &str) -> bool {
     count.is_some_and(|count| counts.contains(&count))
 }
 
-fn work_through_section(step: usize) {
-    let checkout = Checkout::before_step(step);
-    let section = read_section(step);
-    let blocks = find_blocks(&section, "sh");
-    let [before_patch @ .., patch, mistake, checkpoint] = blocks.as_slice() else {
-        panic!("section {step} must end with a patch, a mistake and a checkpoint");
+fn work_through_chapter(step: usize) {
+    let name = chapter_name(step);
+    let chapter = read_book_file(name);
+    let blocks = find_blocks(&chapter, "sh");
+    let [setup, before_patch @ .., patch, simulation, mistake] = blocks.as_slice() else {
+        panic!("{name} must have a setup, and end with a patch, a simulation and a mistake");
     };
-    let mut outputs = find_blocks(&section, "text").into_iter();
+    let mut outputs = find_blocks(&chapter, "text").into_iter();
+
+    let checkout = Checkout::new();
+    checkout.run(setup).success();
+    let store_after_setup = checkout.read_store();
 
     let mut experiments = Vec::new();
     for block in before_patch {
@@ -137,27 +136,35 @@ fn work_through_section(step: usize) {
     }
 
     checkout.run(patch).success();
+    let store_after_patch = checkout.read_store();
     for experiment in experiments {
         checkout.assert_experiment_prints(experiment, outputs.next().expect("a second output"));
     }
+
+    // Only this simulation gets through all seeds, so some optimization pays.
+    let simulation = simulation.replace(" -O ", " -Dwarnings -Copt-level=1 ");
+    assert_simulation_passes(step, &checkout.run(&simulation));
 
     let story = outputs.next().expect("a story");
     let printed = checkout.run(mistake).success();
     assert_has(story, " is violated: ");
     assert_has(&printed, "test result: FAILED");
-    assert!(is_excerpt_of(story, &printed), "section {step}:\n{printed}");
+    assert!(is_excerpt_of(story, &printed), "{name}:\n{printed}");
+    assert!(checkout.read_store() == store_after_patch, "{name} does not undo its mistake");
+    assert_eq!(outputs.next(), None, "{name} shows an output that no command prints");
 
-    // Only this simulation gets through all seeds, so some optimization pays.
-    let checkpoint = checkpoint.replace(" -O ", " -Dwarnings -Copt-level=1 ");
-    assert_simulation_passes(step, &checkout.run(&checkpoint));
+    // A reader who is lost pastes the setup again. Its compilation has been tested above.
+    let (copy_and_patch, _) = setup.split_once("rustc ").expect("a compilation");
+    checkout.run(copy_and_patch).success();
+    assert!(checkout.read_store() == store_after_setup, "{name} does not start afresh");
 }
 
 #[test]
 #[ignore = "takes two minutes"]
-fn each_section_works_as_written() {
+fn each_chapter_works_as_written() {
     require!(have("patch", "patch"));
 
-    in_threads(STEPS.len(), |index| work_through_section(STEPS[index]));
+    in_threads(STEPS.len(), |index| work_through_chapter(STEPS[index]));
 }
 
 #[test]
@@ -165,7 +172,11 @@ fn each_section_works_as_written() {
 fn ctrl_c_leaves_no_paused_node_behind() {
     const CTRL_C: &str = "\x03";
 
-    let checkout = Checkout::before_step(1);
+    let checkout = Checkout::new();
+    let chapter = read_book_file(chapter_name(1));
+    let setup = find_blocks(&chapter, "sh")[0];
+    checkout.run(setup).success();
+
     let folder = shell_quote(checkout.folder.path().display());
     // The shell outlives the experiment. Closing the terminal would end the nodes anyway.
     let experiment = checkout.replace_ports(

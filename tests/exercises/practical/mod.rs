@@ -1,9 +1,9 @@
-//! The lesson in `practical_raft.md` shows its patches as they are, and each patch gives a correct
+//! The chapters of Practical Raft show their patches as they are, and each patch gives a correct
 //! store.
 //!
-//! The lesson has four *steps*. Step N is the section "N. …" of the page, the patch `N-….patch`,
-//! and a wrong version of the same number in `mistakes/`. The patches are cumulative.
-//! `commands.rs` runs the commands of the page.
+//! There are four *steps*. Step N is the Nth of the `CHAPTERS`, the patch `N-….patch`, and a wrong
+//! version of the same number in `mistakes/`. The patches are cumulative. `commands.rs` runs the
+//! commands of the chapters.
 
 mod commands;
 
@@ -18,7 +18,11 @@ use crate::common::{
     run, shell_quote, spawn, wait_for_text,
 };
 
-const STEPS: [usize; 4] = [1, 2, 3, 4];
+/// The page of each step, in `src/book/`.
+pub const CHAPTERS: [&str; 4] =
+    ["practical_raft.md", "read_index.md", "pre_vote.md", "snapshots.md"];
+
+const STEPS: [usize; CHAPTERS.len()] = [1, 2, 3, 4];
 const PATCHES_DIR: &str = "src/book/patches/practical";
 const MISTAKES_DIR: &str = "src/book/patches/practical/mistakes";
 
@@ -70,11 +74,8 @@ fn find_patch(directory: &str, step: usize) -> PathBuf {
     patches.remove(0)
 }
 
-/// Returns the page's text from the heading of `step` to the next heading of that level.
-fn read_section(step: usize) -> String {
-    let page = read_book_file("practical_raft.md");
-    let section = page.split("\n## ").find(|section| section.starts_with(&format!("{step}. ")));
-    section.unwrap_or_else(|| panic!("the page has no section {step}")).into()
+fn chapter_name(step: usize) -> &'static str {
+    CHAPTERS[step - 1]
 }
 
 /// Returns the contents of the code blocks of one language.
@@ -146,23 +147,24 @@ fn the_store_with_all_patches_passes_a_few_seeds() {
 }
 
 #[test]
-fn each_section_quotes_the_store_as_its_step_leaves_it() {
+fn each_chapter_quotes_the_store_as_its_step_leaves_it() {
     require!(have("patch", "patch"));
 
     for step in STEPS {
         let source = read(Copies::after_step(step, Compiler::with_opt_level(0)).store_path());
-        let section = read_section(step);
-        let excerpts = find_blocks(&section, "rust");
+        let name = chapter_name(step);
+        let chapter = read_book_file(name);
+        let excerpts = find_blocks(&chapter, "rust");
 
-        assert!(!excerpts.is_empty(), "section {step} quotes no code");
+        assert!(!excerpts.is_empty(), "{name} quotes no code");
         for excerpt in excerpts {
-            assert!(is_excerpt_of(excerpt, &source), "outdated in section {step}:\n{excerpt}");
+            assert!(is_excerpt_of(excerpt, &source), "outdated in {name}:\n{excerpt}");
         }
     }
 }
 
 #[test]
-fn each_section_shows_a_wrong_version_that_applies_after_its_step() {
+fn each_chapter_shows_a_wrong_version_that_applies_after_its_step() {
     require!(have("patch", "patch"));
     let patch_count = find_files(PATCHES_DIR, &[".patch"]).len();
     assert_eq!(patch_count, 2 * STEPS.len(), "each step has one patch and one wrong version");
@@ -173,14 +175,15 @@ fn each_section_shows_a_wrong_version_that_applies_after_its_step() {
         copies.apply(&find_patch(MISTAKES_DIR, step));
         let wrong = read(copies.store_path());
 
-        let section = read_section(step);
-        let diffs = find_blocks(&section, "diff");
-        let diff = diffs.first().unwrap_or_else(|| panic!("section {step} has no diff"));
+        let name = chapter_name(step);
+        let chapter = read_book_file(name);
+        let diffs = find_blocks(&chapter, "diff");
+        let [diff] = diffs.as_slice() else { panic!("{name} must have one diff") };
 
         let before = side_of_diff(diff, '-');
         let after = side_of_diff(diff, '+');
-        assert!(is_excerpt_of(&before, &correct), "outdated in section {step}:\n{before}");
-        assert!(is_excerpt_of(&after, &wrong), "outdated in section {step}:\n{after}");
+        assert!(is_excerpt_of(&before, &correct), "outdated in {name}:\n{before}");
+        assert!(is_excerpt_of(&after, &wrong), "outdated in {name}:\n{after}");
     }
 }
 
@@ -257,7 +260,7 @@ fn a_node_without_descriptors_serves_its_clients_and_postpones_snapshots() {
     wait_for_text("KEY x 1", || read(data_dir.join(format!("third-{port}.log"))));
 }
 
-/// The last step is optional, so a reader may end with either store.
+/// A reader may skip the last step, and so may end with either store.
 #[test]
 #[ignore = "takes two minutes"]
 fn the_last_two_steps_pass_the_main_and_the_consensus_track() {

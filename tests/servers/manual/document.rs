@@ -5,9 +5,7 @@ use std::{fs, mem};
 
 use crate::common::repository;
 use crate::common::sources::{find_files, relative_path};
-
-/// On this page, the output after an `sh` block is a measurement, which differs from run to run.
-const PAGE_WITH_MEASUREMENTS: &str = "src/book/practical_raft.md";
+use crate::exercises::practical;
 
 /// A page of the documentation.
 pub struct Document {
@@ -88,7 +86,7 @@ impl Document {
                 (
                     [.., Part::Block { language: "sh", lines: commands }],
                     Part::Block { language: "text", lines },
-                ) if self.path != PAGE_WITH_MEASUREMENTS => {
+                ) if !self.has_measurements() => {
                     section.add_shell_block(commands, lines);
                 }
                 (
@@ -107,6 +105,13 @@ impl Document {
     /// Returns the number of lines that begin with a prompt, wherever they are.
     pub fn count_prompts(&self) -> usize {
         self.text.lines().filter_map(split_prompt).count()
+    }
+
+    /// Returns whether the output after an `sh` block is a measurement, which differs from run to
+    /// run. Such a page has tests of its own.
+    fn has_measurements(&self) -> bool {
+        let name = self.path.strip_prefix("src/book/");
+        name.is_some_and(|name| practical::CHAPTERS.contains(&name))
     }
 
     fn parts(&self) -> Vec<Part<'_>> {

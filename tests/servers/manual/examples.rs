@@ -21,8 +21,9 @@
 //!
 //! Output can also have a `text` block of its own:
 //!
-//! - After an `sh` block, it is the output of that block's last command. The exception is
-//!   `practical_raft.md`, whose `sh` blocks are measurements. `tests/exercises/` runs those.
+//! - After an `sh` block, it is the output of that block's last command. The exceptions are the
+//!   chapters of Practical Raft, whose `sh` blocks are measurements. `tests/exercises/practical/`
+//!   runs those.
 //! - At the start of a `<details>` that follows a `console` block, it is the output of that block's
 //!   last commands. A blank line separates the output of one command from that of the next.
 //!
