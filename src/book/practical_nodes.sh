@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Starts and stops the nodes of one experiment of practical_raft.md.
+# Starts and stops the nodes of one experiment of chapters 10 to 13.
 #
 # A node that outlives its experiment keeps its port, and spoils the next one. So each experiment
 # runs in a shell of its own, which reads this file, and which kills its nodes however it ends.
@@ -11,7 +11,7 @@ wait_seconds_max=60
 pids=()
 
 fail() {
-    echo "$1. See \"If you get lost\" in src/book/practical_raft.md." >&2
+    echo "$1. See \"If you get lost\" in the chapter." >&2
     exit 1
 }
 

@@ -10,9 +10,9 @@ struct Mistake {
     wrong: String,
 }
 
-/// Returns the mistakes on a store's page, and checks that each one names exactly one place.
-fn read_mistakes(store: &str) -> Vec<Mistake> {
-    let page = read_book_file(&format!("{store}.md"));
+/// Returns the mistakes on a page, and checks that each one names exactly one place in the store.
+fn read_mistakes(page: &str, store: &str) -> Vec<Mistake> {
+    let page = read_book_file(page);
     let source = read_book_file(&format!("{store}.rs"));
     let (_, table) = page.split_once("| in | instead of | write |").expect("a table of mistakes");
 
@@ -30,8 +30,8 @@ fn read_mistakes(store: &str) -> Vec<Mistake> {
 
 #[test]
 fn the_mistakes_on_the_pages_match_the_source() {
-    assert_eq!(read_mistakes("third").len(), 2);
-    assert_eq!(read_mistakes("fourth").len(), FOURTH_MISTAKES.len());
+    assert_eq!(read_mistakes("raft_clients.md", "third").len(), 2);
+    assert_eq!(read_mistakes("fourth.md", "fourth").len(), FOURTH_MISTAKES.len());
 }
 
 /// For each row of the table in `fourth.md`, the step that finds it and the promise that breaks.
@@ -49,7 +49,7 @@ fn the_judge_finds_each_mistake_in_the_fourth_store() {
     let compiler = Compiler::with_opt_level(0);
     let judge = Judge::compile(&compiler);
     let source = read_book_file("fourth.rs");
-    let mistakes = read_mistakes("fourth");
+    let mistakes = read_mistakes("fourth.md", "fourth");
 
     in_threads(mistakes.len(), |index| {
         let Mistake { correct, wrong } = &mistakes[index];
@@ -61,13 +61,13 @@ fn the_judge_finds_each_mistake_in_the_fourth_store() {
     });
 }
 
-/// `mistakes.rs` has the consensus track find both mistakes in `third.md`. The main track finds the
-/// first too, and its report must show the fault that led to the wrong replies.
+/// `mistakes.rs` has the consensus track find both mistakes in `raft_clients.md`. The main track
+/// finds the first too, and its report must show the fault that led to the wrong replies.
 #[test]
 #[ignore = "takes half a minute"]
 fn the_judge_finds_a_third_store_that_commits_without_a_majority() {
     let compiler = Compiler::with_opt_level(0);
-    let Mistake { correct, wrong } = &read_mistakes("third")[0];
+    let Mistake { correct, wrong } = &read_mistakes("raft_clients.md", "third")[0];
     let store =
         compiler.compile_text("mistake", &read_book_file("third.rs").replace(correct, wrong));
     let judge = Judge::compile(&compiler);

@@ -5,8 +5,9 @@
 //! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
-//! - The patches that make `third.rs` practical work, and match their page: `practical/`.
+//! - The patches that make `third.rs` practical work, and match their chapters: `practical/`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
+//! - The single-file stores explain a beginner's slips: `slips.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
@@ -15,8 +16,9 @@
 mod hints;
 mod lessons;
 mod mistakes;
-mod practical;
+pub mod practical;
 mod recovery;
+mod slips;
 mod write_raft;
 
 use std::ffi::OsStr;
@@ -120,6 +122,9 @@ fn apply_patch(source: &str, patch: &str) -> String {
     let mut command = Command::new("patch");
     command.args(["--silent", "--fuzz=0"]).arg(&file).arg(repository().join(patch));
     run(&mut command, "").success();
+
+    // `patch` keeps a backup if a hunk is not at its line, and a reader would wonder why.
+    assert!(!file.with_extension("rs.orig").exists(), "{patch} has outdated line numbers");
     fs::read_to_string(file).unwrap()
 }
 

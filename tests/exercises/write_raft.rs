@@ -153,7 +153,7 @@ fn each_gap_has_a_comment_with_its_stage_and_its_rule() {
     }
 }
 
-/// The experiments of `third.md` wait for these lines, and must work with any solution.
+/// The experiments of chapters 6 to 9 wait for these lines, and must work with any solution.
 #[test]
 fn the_given_code_prints_the_course_of_an_election() {
     let copy = Learner::start().read_copy();

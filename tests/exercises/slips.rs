@@ -1,0 +1,72 @@
+//! The single-file stores explain the commonest slips of a beginner. Each message names the port,
+//! the file or the argument, and says what to do.
+
+use std::net::TcpListener;
+use std::process::Command;
+
+use super::{Compiler, apply_patch, read_book_file};
+use crate::common::{free_port, have, require, run, test_cases, with_timeout};
+
+#[track_caller]
+fn assert_fails(command: &mut Command, message: &str) {
+    run(command, "").expect(1, "", message);
+}
+
+fn assert_explains_ports_and_peers(program: &str) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy_port = listener.local_addr().unwrap().port().to_string();
+    let message = format!("cannot listen on port {busy_port}: …, or choose another port.\n");
+    assert_fails(with_timeout(program).arg(busy_port), &message);
+
+    let port = free_port().to_string();
+    let message = format!("cannot reach the node on port {port}: …. Is it running?\n");
+    assert_fails(with_timeout(program).args(["ask", &port, "GET", "name"]), &message);
+
+    assert_fails(with_timeout(program).arg("--help"), "--help is not a port, …\nusage: …");
+    assert_fails(with_timeout(program).args(["ask", "GET", "name"]), "GET is not a port, …");
+    assert_fails(with_timeout(program).args([&port, "--raft"]), "…--raft… localhost:900…");
+}
+
+fn assert_explains_a_missing_folder(program: &str, log_name: &str) {
+    let folder_without_target = tempfile::tempdir().unwrap();
+    let port = free_port().to_string();
+
+    let mut node = with_timeout(program);
+    node.arg(&port).current_dir(folder_without_target.path()).env_remove("DATA_DIR");
+
+    assert_fails(&mut node, &format!("cannot open target/{log_name}-{port}.log: …DATA_DIR…"));
+}
+
+#[test]
+fn first_store_explains_slips() {
+    let compiler = Compiler::with_opt_level(0);
+    assert_explains_ports_and_peers(&compiler.compile("src/book/first.rs"));
+}
+
+#[test]
+#[ignore = "compiles a store"]
+fn first_store_with_a_log_explains_a_missing_folder() {
+    require!(have("patch", "patch"));
+    let source = apply_patch(&read_book_file("first.rs"), "src/book/patches/1-versions.patch");
+    let source = apply_patch(&source, "src/book/patches/2-log.patch");
+
+    let compiler = Compiler::with_opt_level(0);
+    assert_explains_a_missing_folder(&compiler.compile_text("fixed", &source), "fixed");
+}
+
+fn assert_explains_all_slips(store: &str) {
+    let compiler = Compiler::with_opt_level(0);
+    let program = compiler.compile(&format!("src/book/{store}.rs"));
+
+    assert_explains_ports_and_peers(&program);
+    assert_explains_a_missing_folder(&program, store);
+}
+
+test_cases! {
+    #[ignore = "compiles a store"]
+    second_store_explains_slips => assert_explains_all_slips("second");
+    #[ignore = "compiles a store"]
+    third_store_explains_slips => assert_explains_all_slips("third");
+    #[ignore = "compiles a store"]
+    fourth_store_explains_slips => assert_explains_all_slips("fourth");
+}
