@@ -67,7 +67,7 @@ fn each_copy_button_gives_one_command_in_the_book() {
     let mut command_count = 0;
     for file in sidebar_files() {
         let name = relative_path(&file);
-        let html = read(&repository().join(BUILT_BOOK).join(&name).with_extension("html"));
+        let html = read(repository().join(BUILT_BOOK).join(&name).with_extension("html"));
 
         let mut shown = String::new();
         for part in parse_parts(&html) {
