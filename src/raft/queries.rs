@@ -193,6 +193,13 @@ impl Replica {
         self.members().removed.contains(&self.id)
     }
 
+    /// Whether this node's log has yet to reach the entry that adds it to the cluster. Until then,
+    /// the node may have any part of the data. Unlike [`Replica::entries_missing`], this needs no
+    /// message from a leader, so it is also known after a restart.
+    pub(crate) fn is_joining(&self) -> bool {
+        !self.members().nodes.contains_key(&self.id) && !self.is_removed()
+    }
+
     /// Whether this node is a voter in any membership from the committed one to the latest.
     ///
     /// Those in between matter after a restart, when the commit index can be so old that this node

@@ -218,7 +218,7 @@ fn diagnose(
 
     // A new node replays the log from its start, where the membership does not list it yet. Or it
     // receives a state transfer, and has no membership until that is installed.
-    if !members.nodes.contains_key(&replica.id()) {
+    if replica.is_joining() {
         let symptom = "this node is joining the cluster, and is still receiving its data";
         return Reason::new(Cause::Unknown, symptom).with_advice(
             "use another node meanwhile. If this persists, check that the cluster has a leader",

@@ -13,8 +13,15 @@ use crate::client::{Client, Response};
 use crate::command::parse_unsigned;
 
 /// The fields of `INFO` by which the tools detect that keys may be missing.
-const LOSS_FIELDS: [&str; 6] =
-    ["run_id", "evicted_keys", "master_link_status", "not_ready", "never_synced", "silent_seeds"];
+const LOSS_FIELDS: [&str; 7] = [
+    "run_id",
+    "evicted_keys",
+    "master_link_status",
+    "not_ready",
+    "never_synced",
+    "silent_seeds",
+    "raft_joining",
+];
 
 /// Fetches one section of `INFO`, which is a text of `name:value` lines.
 pub(crate) fn info(client: &mut Client, section: &str) -> Result<String> {

@@ -10,9 +10,9 @@ use std::{fs, thread};
 
 use self::Verdict::{Fails, Saves};
 use crate::common::{
-    Node, RaftCluster, assert_ok, export, free_port, readiness, remove_member, replicate,
-    replication_field, run_client, wait_for_field, wait_for_peers, wait_until,
-    wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, assert_has, assert_ok, export, free_port, readiness,
+    remove_member, replicate, replication_field, run_client, wait_for_field, wait_for_peers,
+    wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 #[derive(Clone, Copy)]
@@ -26,6 +26,7 @@ enum Verdict {
 const NEVER_SYNCED: Verdict = Fails("has never synced…really is the first, pass --stale");
 const SILENT_SEED: Verdict = Fails("has never answered…really is the first, pass --stale");
 const CATCHING_UP: Verdict = Fails("catching up");
+const STILL_JOINING: Verdict = Fails("is still receiving its data");
 const NEEDS_STALE: Verdict = Fails("--stale");
 const REFUSED: Verdict = Fails("the export is incomplete");
 
@@ -52,12 +53,13 @@ const READY_STATES: [State; 14] = [
     ("Raft: follower", || start_raft(3), Saves(1), Saves(1)),
 ];
 
-const UNREADY_STATES: [State; 7] = [
+const UNREADY_STATES: [State; 8] = [
     ("bootstrapping, source down", start_without_source, CATCHING_UP, CATCHING_UP),
     ("removed", start_removed, NEEDS_STALE, Saves(1)),
     ("lost its directory", start_wiped, NEEDS_STALE, Saves(0)),
     ("Raft: founding", || start_raft_without_seed(&["--bootstrap-expect=2"]), REFUSED, REFUSED),
     ("Raft: joining", || start_raft_without_seed(&[]), REFUSED, REFUSED),
+    ("Raft: half of its first copy", start_raft_half_copied, REFUSED, STILL_JOINING),
     ("Raft: no majority", start_raft_survivor, NEEDS_STALE, Saves(1)),
     ("Raft: removed", start_raft_removed, NEEDS_STALE, Saves(1)),
 ];
@@ -92,6 +94,17 @@ fn a_node_remembers_that_its_keys_are_only_its_own_writes() {
     let _peer = Node::memory().peer(node.port).start();
     wait_for_field(&node, "never_synced", "0");
     check_export(&node, "", Saves(1));
+}
+
+/// The restart makes the node forget how far the leader's log goes.
+#[test]
+fn a_raft_node_remembers_that_its_first_copy_is_incomplete() {
+    let mut node = start_raft_half_copied().remove(0);
+    node.stop();
+    node.restart();
+
+    assert_has(readiness(&node), "is still receiving its data");
+    check_export(&node, "--stale", STILL_JOINING);
 }
 
 /// Checks each state in a thread that has its name. Most of their time is spent waiting.
@@ -250,6 +263,22 @@ fn start_raft(count: usize) -> Vec<Node> {
 
 fn start_raft_without_seed(options: &[&str]) -> Vec<Node> {
     vec![Node::raft().peer(free_port()).with(options).start()]
+}
+
+/// The leader dies when the new node has the first key. The second would take it over a minute.
+fn start_raft_half_copied() -> Vec<Node> {
+    const BYTES_PER_SECOND: u64 = 20_000;
+
+    let mut leader = Node::raft().with(&[FAST_ELECTIONS]).start();
+    wait_until_ready(&leader);
+    assert_ok(&leader, "SET small v");
+    leader.connect().set("large", "v".repeat(2 * MIB));
+
+    let (node, _proxy_port) = Node::raft().peer(leader.port).behind_slow_proxy(BYTES_PER_SECOND);
+    let node = node.start();
+    wait_until("the first key has arrived", || node.connect().info_number("used_memory") > 0);
+    leader.kill();
+    vec![node, leader]
 }
 
 fn start_raft_survivor() -> Vec<Node> {

@@ -12,8 +12,9 @@
 //!
 //! ## What is left out
 //!
-//! Redis and older releases report neither of those two facts, and are trusted. And a node knows
-//! only about its own seeds: if all of them have answered, but were replaced too, it passes.
+//! A server that does not report one of these facts, such as Redis or an older release, is trusted.
+//! And a node knows only about its own seeds: if all of them have answered, but were replaced too,
+//! it passes.
 
 use std::time::Duration;
 
@@ -88,14 +89,20 @@ fn not_synced_reason(section: &str) -> Option<&str> {
     info_field(section, "not_ready").filter(|reason| !reason.is_empty())
 }
 
-/// The check for `--stale`: the node must have applied every Raft log entry that it knows of when
-/// the export begins. Returns what is missing, or `None` if nothing is.
+/// The check for `--stale`: the node must have joined its cluster, and have applied every Raft log
+/// entry that it knows of when the export begins. Returns what is missing, or `None` if nothing is.
 ///
 /// A node applies an entry to its store only when it knows that the entry is committed. Without a
 /// leader, its log may therefore end with acknowledged writes that no read returns. Outside Raft
 /// mode there is no such log, and the check always passes.
 pub(super) fn check_log_applied(client: &mut Client) -> Result<Option<String>> {
-    let section = info(client, "replication")?;
+    let section = poll_replication_info(client, |section| !awaits_first_copy(section))?;
+    if awaits_first_copy(&section) {
+        return Ok(Some(describe_missing_data(
+            "this node is joining the cluster, and is still receiving its data. Try again later, \
+             or export from another node",
+        )));
+    }
     if info_field(&section, "raft_role").is_none() {
         return Ok(None);
     }
@@ -115,6 +122,19 @@ pub(super) fn check_log_applied(client: &mut Client) -> Result<Option<String>> {
     let reason = unapplied_reason(client, &log, target)?;
     let entries = if unapplied == 1 { "entry".into() } else { format!("{unapplied} entries") };
     Ok(Some(format!("the last {entries} of the log, {reason}")))
+}
+
+/// Returns whether the node is still receiving its first copy of a Raft cluster's data. Its log
+/// does not show that: after a restart, it looks complete until a leader says otherwise.
+fn awaits_first_copy(section: &str) -> bool {
+    let is_joining = info_field(section, "raft_joining").is_some_and(|flag| flag != "0");
+    is_joining && !has_diverged(section)
+}
+
+/// Returns whether the node has stopped following the leader, whose log contradicts its own. Such a
+/// node is exported for what only it has.
+fn has_diverged(section: &str) -> bool {
+    info_field(section, "not_ready").is_some_and(|reason| reason.contains(LOG_DIVERGED))
 }
 
 /// Explains why the node has not applied the log up to `target`, and what the user can do about it.
@@ -160,27 +180,24 @@ struct RaftLogInfo {
     applied_index: Index,
     /// How many entries the leader has committed beyond this node's `commit_index`.
     entries_missing: u64,
-    /// Whether the node has stopped following the leader, whose log contradicts its own.
     has_diverged: bool,
 }
 
 impl RaftLogInfo {
     fn parse(section: &str) -> Result<Self> {
-        let not_ready = info_field(section, "not_ready").unwrap_or_default();
-
         Ok(RaftLogInfo {
             last_index: required_number(section, "raft_last_index")?,
             durable_index: required_number(section, "raft_durable_index")?,
             commit_index: required_number(section, "raft_commit_index")?,
             applied_index: required_number(section, "raft_applied_index")?,
             entries_missing: required_number(section, "raft_entries_missing")?,
-            has_diverged: not_ready.contains(LOG_DIVERGED),
+            has_diverged: has_diverged(section),
         })
     }
 
     /// Returns the index of the last entry that the node either has or has heard of.
     fn highest_known_index(&self) -> Index {
-        // A diverged node is exported for what only it has. It will never get the leader's entries.
+        // A diverged node will never get the leader's entries.
         if self.has_diverged {
             return self.last_index;
         }
@@ -234,6 +251,12 @@ mod tests {
         assert_eq!(not_synced_reason("role:master\r\nnot_ready:starting\r\n"), Some("starting"));
         assert_eq!(not_synced_reason("role:slave\r\nnot_ready:starting\r\n"), None);
         assert_eq!(not_synced_reason("role:master\r\nnot_ready:\r\n"), None);
+    }
+
+    #[test]
+    fn a_node_that_has_diverged_while_joining_can_be_rescued() {
+        assert!(awaits_first_copy("raft_joining:1\r\nnot_ready:the disk is failing\r\n"));
+        assert!(!awaits_first_copy(&format!("raft_joining:1\r\nnot_ready:{LOG_DIVERGED}\r\n")));
     }
 
     /// A log of ten entries, of which eight are on the disk, six committed and five applied.
