@@ -7,7 +7,7 @@
 //!
 //! A node that is ready may still lack everything: if its seeds are down, it guesses after a while
 //! that the cluster is new. So an export also needs evidence, which is a sync with another node.
-//! Two replaced nodes can sync with each other, so a backup without any key needs more: an answer
+//! Two replaced nodes can sync with each other, so a node without any key needs more: an answer
 //! from every seed. `tests/servers/tools/node_states.rs` has the verdict for each state of a node.
 //!
 //! ## What is left out
@@ -18,6 +18,7 @@
 
 use std::time::Duration;
 
+use super::reader::list_databases;
 use crate::base::error::{Error, LOG_DIVERGED, Result};
 use crate::base::locks::poll;
 use crate::base::types::Index;
@@ -32,11 +33,26 @@ const SEED_ADVICE: &str = "Start the other nodes, or export from one of them. If
                            is the first, pass --stale, or remove each unused --peer address with \
                            PEER FORGET";
 
-/// The check for a normal export: the node must be ready, and not merely by a guess. Returns what
-/// is missing, or `None` if nothing is.
-pub(super) fn check_has_cluster_data(client: &mut Client) -> Result<Option<String>> {
+/// What a normal export will be missing, as far as the node can tell before the scan. A seed that
+/// answers during the scan comes too late.
+pub(super) struct MissingData {
+    pub(super) in_any_case: Option<String>,
+    /// This applies only if the export finds no key.
+    pub(super) if_empty: Option<String>,
+}
+
+/// The check for a normal export: the node must be ready, and not merely by a guess.
+/// `only_database` is the argument of `--database`.
+pub(super) fn check_has_cluster_data(
+    client: &mut Client,
+    only_database: Option<u32>,
+) -> Result<MissingData> {
     let section = poll_replication_info(client, |section| find_missing_data(section).is_none())?;
-    Ok(find_missing_data(&section))
+
+    Ok(MissingData {
+        in_any_case: find_missing_data(&section),
+        if_empty: check_may_be_empty(client, &section, only_database)?,
+    })
 }
 
 fn find_missing_data(section: &str) -> Option<String> {
@@ -52,12 +68,21 @@ fn find_missing_data(section: &str) -> Option<String> {
     Some(describe_missing_data(&reason))
 }
 
-/// Returns what a normal export is missing if it finds no key. Call this before the scan, because
-/// a seed that answers during the scan comes too late.
-pub(super) fn check_may_be_empty(client: &mut Client) -> Result<Option<String>> {
-    let section = info(client, "replication")?;
-    let seeds = info_field(&section, "silent_seeds").unwrap_or_default();
+/// Returns what a normal export is missing if it finds no key, given the `INFO replication`.
+fn check_may_be_empty(
+    client: &mut Client,
+    section: &str,
+    only_database: Option<u32>,
+) -> Result<Option<String>> {
+    let seeds = info_field(section, "silent_seeds").unwrap_or_default();
     if seeds.is_empty() {
+        return Ok(None);
+    }
+
+    // A sync copies all databases, so a key in another one is as good as a key in the backup.
+    if let Some(exported) = only_database
+        && list_databases(client)?.iter().any(|&database| database != exported)
+    {
         return Ok(None);
     }
 

@@ -44,7 +44,7 @@ use crate::tools::common::missing_keys::MissingKeys;
 use crate::tools::common::server_info::{EvictionCounter, request_ok, room_before_eviction};
 use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
-use completeness::{check_has_cluster_data, check_log_applied, check_may_be_empty};
+use completeness::{check_has_cluster_data, check_log_applied};
 use groups::ReadLimits;
 use reader::{FetchedValue, INITIAL_CURSOR, PAGE_KEYS_MIN, ValueReader, list_databases, scan_keys};
 
@@ -95,6 +95,7 @@ pub fn run(options: &ExportOptions) -> Result<()> {
 /// so the list is empty if the export is complete.
 fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<String>> {
     let started_at = Instant::now();
+    let only_database = options.database.map(u32::from);
 
     let mut missing = Vec::new();
     let mut missing_if_empty = Vec::new();
@@ -107,16 +108,17 @@ fn export(sources: &mut KeySources, options: &ExportOptions) -> Result<Vec<Strin
             client.request(&[b"READONLY"])?;
             missing.extend(check_log_applied(client)?);
         } else {
-            missing.extend(check_has_cluster_data(client)?);
-            missing_if_empty.extend(check_may_be_empty(client)?);
+            let missing_data = check_has_cluster_data(client, only_database)?;
+            missing.extend(missing_data.in_any_case);
+            missing_if_empty.extend(missing_data.if_empty);
         }
 
         // Try a read first, so that the output stays empty if the node refuses all reads.
         client.request_checked(&[b"DBSIZE"])?;
     }
 
-    let databases = match options.database {
-        Some(database) => vec![database.into()],
+    let databases = match only_database {
+        Some(database) => vec![database],
         None => databases_to_export(&mut sources.servers)?,
     };
 
