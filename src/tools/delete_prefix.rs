@@ -7,7 +7,7 @@
 //! The deletion is not atomic. A key that is created while it runs may survive.
 
 use super::backup::export::completeness::check_fully_synced;
-use super::backup::export::reader::{INITIAL_CURSOR, PAGE_KEYS_MIN, scan_keys};
+use super::backup::export::pages::{KeyPages, PAGE_KEYS_MAX};
 use super::common::sources::{KeySource, KeySources};
 use crate::base::error::{Error, Result};
 use crate::base::glob::PATTERN_BYTES_MAX;
@@ -70,27 +70,23 @@ impl PrefixDeletion<'_> {
     }
 
     fn delete_on_server(&mut self, server: &mut KeySource) -> Result<()> {
-        let pattern = prefix_pattern(self.prefix);
-        let mut cursor = INITIAL_CURSOR.to_vec();
-        let mut count = PAGE_KEYS_MIN;
+        let mut pages = KeyPages::new(Some(prefix_pattern(self.prefix)));
 
         loop {
-            let mut page = scan_keys(&mut server.client, &cursor, count, Some(&pattern))?;
-            count = page.choose_next_count(count);
+            let mut keys = pages.fetch_next(&mut server.client, PAGE_KEYS_MAX)?;
 
             // The pattern may have only the start of a long prefix.
-            page.keys.retain(|key| key.starts_with(self.prefix));
-            let keys_per_request = choose_keys_per_request(server, &page.keys);
-            self.delete_keys(&mut server.client, &page.keys, keys_per_request)?;
+            keys.retain(|key| key.starts_with(self.prefix));
+            let keys_per_request = choose_keys_per_request(server, &keys);
+            self.delete_keys(&mut server.client, &keys, keys_per_request)?;
 
-            if page.next_cursor == INITIAL_CURSOR {
+            if pages.is_complete() {
                 return Ok(());
             }
             if server.client.is_failover_exhausted() {
                 let message = "no server accepts writes; try again when the cluster is available";
                 return Err(Error::Fatal(message.into()));
             }
-            cursor = page.next_cursor;
         }
     }
 

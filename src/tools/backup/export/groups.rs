@@ -14,10 +14,9 @@
 //!
 //! ## What is left out
 //!
-//! A value can grow after its size was read. Nothing tells the size of keys in advance, so the
-//! length of a page is a guess from the previous one.
+//! A value can grow after its size was read.
 
-use super::reader::{PAGE_KEYS_MAX, PAGE_KEYS_MIN};
+use super::pages::{PAGE_KEYS_MAX, SHORT_PAGE_KEYS};
 use crate::base::error::Result;
 use crate::client::{Client, Response};
 use crate::tools::common::server_info::{is_ok, request_ok};
@@ -66,7 +65,7 @@ impl ReadLimits {
         let is_short_of_memory = usable_bytes < CACHE_GROUP_BYTES_MAX;
         ReadLimits {
             // A list of keys is a reply too.
-            page_keys_max: if is_short_of_memory { PAGE_KEYS_MIN } else { PAGE_KEYS_MAX },
+            page_keys_max: if is_short_of_memory { SHORT_PAGE_KEYS } else { PAGE_KEYS_MAX },
             group_keys_min: 1,
             group_bytes_max: usable_bytes.clamp(CACHE_GROUP_BYTES_MIN, CACHE_GROUP_BYTES_MAX),
         }
@@ -164,7 +163,7 @@ mod tests {
     fn a_full_cache_gets_short_pages_and_sends_each_large_value_by_itself() {
         let limits = ReadLimits::new(Some(0));
 
-        assert_eq!(limits.page_keys_max, PAGE_KEYS_MIN);
+        assert_eq!(limits.page_keys_max, SHORT_PAGE_KEYS);
         assert_eq!(count_keys_per_group(&limits, &[SMALL, SMALL, LARGE, SMALL]), [2, 1, 1]);
     }
 }

@@ -22,13 +22,14 @@
 //! In Raft mode, a node that has no leader refuses reads. `--stale` exports its local copy anyway,
 //! which is how to save the data after a majority of the nodes is lost for good.
 //!
-//! This file writes the stream. `reader` and `redis_reader` fetch the keys and values, and `groups`
-//! decides how many at once. `completeness` checks whether the node has the cluster's data at all.
-//! `src/tools/common/sources.rs` finds the servers to read.
+//! This file writes the stream. `pages` lists the keys, `reader` and `redis_reader` fetch their
+//! values, and `groups` decides how many at once. `completeness` checks whether the node has the
+//! cluster's data at all. `src/tools/common/sources.rs` finds the servers to read.
 
 pub(in crate::tools) mod completeness;
 mod groups;
-pub(in crate::tools) mod reader;
+pub(in crate::tools) mod pages;
+mod reader;
 mod redis_reader;
 
 use std::collections::BTreeSet;
@@ -46,7 +47,8 @@ use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
 use completeness::{check_has_cluster_data, check_log_applied};
 use groups::ReadLimits;
-use reader::{FetchedValue, INITIAL_CURSOR, PAGE_KEYS_MIN, ValueReader, list_databases, scan_keys};
+use pages::KeyPages;
+use reader::{FetchedValue, ValueReader, list_databases};
 
 const OUTPUT_BUFFER_BYTES: usize = 1 << 20;
 
@@ -218,25 +220,21 @@ impl Exporter {
         let client = &mut server.client;
 
         let mut reader = ValueReader::default();
-        let mut cursor = INITIAL_CURSOR.to_vec();
-        let mut count = PAGE_KEYS_MIN;
+        let mut pages = KeyPages::new(None);
         let mut room = room_before_eviction(client)?;
         loop {
             let limits = ReadLimits::new(room);
-            count = count.min(limits.page_keys_max);
-            let page = scan_keys(client, &cursor, count, None)?;
-            count = page.choose_next_count(count);
+            let page = pages.fetch_next(client, limits.page_keys_max)?;
 
-            for keys in limits.split_page(client, &page.keys, has_linearizable_reads)? {
+            for keys in limits.split_page(client, &page, has_linearizable_reads)? {
                 let values = reader.read(client, keys)?;
                 self.write_values(keys, values)?;
                 self.report_progress()?;
             }
 
-            if page.next_cursor == INITIAL_CURSOR {
+            if pages.is_complete() {
                 return Ok(());
             }
-            cursor = page.next_cursor;
 
             // Other clients may be filling a cache.
             if room.is_some() {

@@ -46,6 +46,8 @@ pub enum Fault {
     LateSync,
     /// The victim refuses this command whenever it has a certain argument.
     Refusal(&'static str),
+    /// The victim closes each connection that asks for a page of more than a few keys.
+    ReplyLimit,
     /// The victim redirects the `SET` of one key to itself.
     RedirectLoop,
     /// Another client overwrites and deletes keys while they are being read.
@@ -144,6 +146,7 @@ fn list_faults_with_special_timing(server: ServerKind) -> Vec<(Fault, Timing)> {
         ServerKind::Store => vec![(Detour, BeforeAnyBatch), (EarlyTakeover, BeforeFirstBatch)],
         ServerKind::Redis => vec![
             (Detour, BeforeAnyBatch),
+            (ReplyLimit, BeforeAnyBatch),
             (Crash, BeforeFinalChecks),
             (Restart, BeforeFinalChecks),
             (Demotion, BeforeFinalChecks),
@@ -180,7 +183,7 @@ impl Fault {
             Refusal("SET" | "EXISTS") | RedirectLoop => tool == Tool::Restore,
             EarlyTakeover | EarlyTakeoverAndEviction => tool == Tool::Restore,
             Refusal("DEL") => tool == Tool::DeletePrefix,
-            Refusal("SCAN") => tool != Tool::Restore,
+            Refusal("SCAN") | ReplyLimit => tool != Tool::Restore,
             Refusal(_) => tool != Tool::DeletePrefix,
             Eviction | EvictionAfterReset | EvictionAndDisconnect => tool != Tool::DeletePrefix,
             Demotion | DemotionAndPromotion | SentinelFailover | PlannedFailover => {
@@ -197,6 +200,7 @@ impl Fault {
 
         match self {
             Disconnect | EarlyTakeover | PlannedFailover | Refusal("STRLEN" | "EXISTS") => true,
+            ReplyLimit => true,
             Reshard | ReshardAndReturn | Migration | StaleSlotMap => tool == Tool::Restore,
             Writer => server != ServerKind::WithoutTransactions,
             _ => false,

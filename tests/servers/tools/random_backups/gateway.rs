@@ -29,6 +29,9 @@ const BALANCER: usize = NODE_COUNT;
 /// When the values of [`Fault::Writer`] begin to expire: in the year 2286.
 const WRITER_EXPIRY_MS: i64 = 9_999_999_999_999;
 
+/// The longest page that a server with [`Fault::ReplyLimit`] sends.
+const LIMITED_PAGE_KEYS: usize = 20;
+
 pub type Request = Vec<Vec<u8>>;
 
 /// The nodes behind the gateway.
@@ -226,10 +229,14 @@ impl Run {
         if command == "SCAN" {
             seen.page_len = String::from_utf8_lossy(&request[3]).parse().ok();
         }
+        let is_long_page = seen.page_len.is_some_and(|len| len > LIMITED_PAGE_KEYS);
         self.seen.requests.push(seen);
 
         let fault = self.find_fault_of(session.node);
         if fault == Some(Fault::Crash) || session.generation != self.generations[session.node] {
+            return None;
+        }
+        if fault == Some(Fault::ReplyLimit) && is_long_page {
             return None;
         }
         if fault == Some(Fault::Writer) && matches!(&*command, "GET" | "PTTL" | "MGETPXAT") {
