@@ -43,6 +43,9 @@ struct BalancerState {
     connections: Mutex<Vec<TcpStream>>,
     is_reply_due: AtomicBool,
     round_trips: AtomicUsize,
+    /// The bytes that servers have sent since the latest request, and the highest such number.
+    reply_bytes: AtomicUsize,
+    peak_reply_bytes: AtomicUsize,
 }
 
 impl LoadBalancer {
@@ -59,8 +62,8 @@ impl LoadBalancer {
 
             let server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
             thread::scope(|scope| {
-                scope.spawn(|| relay(&server, &client, || shared.note_reply()));
-                relay(&client, &server, || shared.note_request());
+                scope.spawn(|| relay(&server, &client, |len| shared.note_reply(len)));
+                relay(&client, &server, |_len| shared.note_request());
             });
         });
         LoadBalancer { port, state }
@@ -69,6 +72,11 @@ impl LoadBalancer {
     /// Returns how often a client has spoken first, or after a reply.
     pub fn count_round_trips(&self) -> usize {
         self.state.round_trips.load(Ordering::SeqCst)
+    }
+
+    /// Returns the most bytes that a client has received in one round trip.
+    pub fn peak_reply_bytes(&self) -> usize {
+        self.state.peak_reply_bytes.load(Ordering::SeqCst)
     }
 
     /// Closes all connections, so that their clients have to open new ones.
@@ -81,23 +89,27 @@ impl LoadBalancer {
 
 impl BalancerState {
     fn note_request(&self) {
+        self.reply_bytes.store(0, Ordering::SeqCst);
         if !self.is_reply_due.swap(true, Ordering::SeqCst) {
             self.round_trips.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    fn note_reply(&self) {
+    fn note_reply(&self, len: usize) {
         self.is_reply_due.store(false, Ordering::SeqCst);
+
+        let reply_bytes = self.reply_bytes.fetch_add(len, Ordering::SeqCst) + len;
+        self.peak_reply_bytes.fetch_max(reply_bytes, Ordering::SeqCst);
     }
 }
 
-/// Like [`forward`] at full speed, and calls `before_write` for each chunk.
-fn relay(mut from: &TcpStream, mut to: &TcpStream, before_write: impl Fn()) {
+/// Like [`forward`] at full speed, and calls `before_write` with the length of each chunk.
+fn relay(mut from: &TcpStream, mut to: &TcpStream, before_write: impl Fn(usize)) {
     let _ = to.set_nodelay(true);
     let mut chunk = vec![0; super::MIB];
 
     while let Ok(len @ 1..) = from.read(&mut chunk) {
-        before_write();
+        before_write(len);
         if to.write_all(&chunk[..len]).is_err() {
             break;
         }

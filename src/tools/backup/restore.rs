@@ -1,7 +1,9 @@
 //! Writes the keys of a backup to a server, in batches.
 //!
-//! `backup` has verified the requests before they get here. This file decides where they go, and
-//! accounts for every key: it is written, has expired, or is reported as missing.
+//! This file decides where each `SET` goes, and accounts for every key: it is written, has expired,
+//! or is reported as missing. It checks no checksum. The caller passes it the verified blocks of a
+//! backup, the unverified end of a truncated one with `--salvage`, and the plain `SET` requests of
+//! a *bulk load*, which are outside any backup.
 //!
 //! ## Rules
 //!

@@ -117,13 +117,19 @@ impl EvictionCounter {
     }
 }
 
+/// Returns whether the text of an `INFO` reply shows that the server is set up not to evict keys.
+pub(super) fn rules_out_eviction(text: &str) -> bool {
+    info_field(text, "maxmemory") == Some("0")
+        || info_field(text, "maxmemory_policy") == Some("noeviction")
+}
+
 /// Returns how many more bytes the server can use before it evicts keys, or `None` if it never
 /// does.
 pub(crate) fn room_before_eviction(client: &mut Client) -> Result<Option<u64>> {
     let memory = info(client, "memory")?;
 
     let Some(limit @ 1..) = info_number(&memory, "maxmemory")? else { return Ok(None) };
-    if info_field(&memory, "maxmemory_policy") == Some("noeviction") {
+    if rules_out_eviction(&memory) {
         return Ok(None);
     }
 

@@ -14,12 +14,13 @@ use crate::base::key_slot::SLOTS;
 use crate::client::Client;
 use crate::tools::common::redis_cluster::{ClusterMaster, describe_self, is_sharded, list_masters};
 use crate::tools::common::restarts::RestartDetector;
-use crate::tools::common::server_info::{default_info, info, info_field};
+use crate::tools::common::server_info::{default_info, info, info_field, rules_out_eviction};
 
 /// A server whose keys are to be scanned.
 pub(in crate::tools) struct KeySource {
     pub(in crate::tools) client: Client,
     pub(in crate::tools) is_raft_mode: bool,
+    pub(in crate::tools) may_evict: bool,
     restart_detector: RestartDetector,
     /// In a sharded cluster, what this master said about itself before the scan.
     master: Option<ClusterMaster>,
@@ -104,7 +105,8 @@ impl KeySource {
     fn new(mut client: Client, server_info: &str) -> KeySource {
         let restart_detector = RestartDetector::start(&mut client, server_info);
         let is_raft_mode = info_field(server_info, "raft_role").is_some();
-        KeySource { client, is_raft_mode, restart_detector, master: None }
+        let may_evict = !rules_out_eviction(server_info);
+        KeySource { client, is_raft_mode, may_evict, restart_detector, master: None }
     }
 
     /// Returns whether this is a master of a Redis or Valkey Cluster.

@@ -21,11 +21,15 @@ use crate::base::error::Result;
 use crate::client::{Client, Response};
 use crate::tools::common::server_info::{is_ok, request_ok};
 
-/// A server that never evicts is asked for this many values at once, whatever their size.
-const GROUP_KEYS_MIN: usize = 100;
+/// On a server that never evicts, a group of up to this many values may take [`GROUP_BYTES_MAX`].
+const SHORT_GROUP_KEYS: usize = 100;
 
-/// On such a server, a group takes further values while its total stays within this size.
-const GROUP_BYTES_MAX: u64 = 256 * 1024;
+/// Only a single value may exceed this size. The group is in the memory of both the server and the
+/// export, and sending this much takes far longer than a round trip.
+const GROUP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// A longer group stays within this size. It saves little, and Redis may limit its replies.
+const LONG_GROUP_BYTES_MAX: u64 = 256 * 1024;
 
 /// How many bytes to ask a cache for even if it is full. Redis has a buffer of this size for each
 /// client anyway.
@@ -45,9 +49,9 @@ const OVERHEAD_BYTES_PER_KEY: u64 = 128;
 /// The limits for one page and its groups.
 pub(super) struct ReadLimits {
     pub(super) page_keys_max: usize,
-    /// A group takes this many keys even if their values exceed `group_bytes_max`.
-    group_keys_min: usize,
-    group_bytes_max: u64,
+    /// The limit for a group of up to [`SHORT_GROUP_KEYS`] keys.
+    short_group_bytes_max: u64,
+    long_group_bytes_max: u64,
 }
 
 impl ReadLimits {
@@ -56,18 +60,19 @@ impl ReadLimits {
         let Some(free_bytes) = room_before_eviction else {
             return ReadLimits {
                 page_keys_max: PAGE_KEYS_MAX,
-                group_keys_min: GROUP_KEYS_MIN,
-                group_bytes_max: GROUP_BYTES_MAX,
+                short_group_bytes_max: GROUP_BYTES_MAX,
+                long_group_bytes_max: LONG_GROUP_BYTES_MAX,
             };
         };
 
         let usable_bytes = free_bytes / FREE_MEMORY_DIVISOR;
         let is_short_of_memory = usable_bytes < CACHE_GROUP_BYTES_MAX;
+        let group_bytes_max = usable_bytes.clamp(CACHE_GROUP_BYTES_MIN, CACHE_GROUP_BYTES_MAX);
         ReadLimits {
             // A list of keys is a reply too.
             page_keys_max: if is_short_of_memory { SHORT_PAGE_KEYS } else { PAGE_KEYS_MAX },
-            group_keys_min: 1,
-            group_bytes_max: usable_bytes.clamp(CACHE_GROUP_BYTES_MIN, CACHE_GROUP_BYTES_MAX),
+            short_group_bytes_max: group_bytes_max,
+            long_group_bytes_max: group_bytes_max,
         }
     }
 
@@ -78,7 +83,7 @@ impl ReadLimits {
         keys: &'a [Vec<u8>],
         has_linearizable_reads: bool,
     ) -> Result<Vec<&'a [Vec<u8>]>> {
-        if keys.len() <= self.group_keys_min {
+        if keys.len() <= 1 {
             return Ok(vec![keys]);
         }
 
@@ -95,24 +100,27 @@ impl ReadLimits {
     fn split_by_length<'a>(&self, keys: &'a [Vec<u8>], lengths: &[Response]) -> Vec<&'a [Vec<u8>]> {
         let mut groups = Vec::new();
         let mut group_start = 0;
-        let mut room = self.group_bytes_max;
+        let mut group_bytes: u64 = 0;
         for (index, length) in lengths.iter().enumerate() {
             let value_bytes = match length {
                 Response::Integer(bytes @ 0..) => bytes.unsigned_abs(),
                 // A key that is not a string gets the same short error when it is read.
                 Response::Error(code, _) if code == "WRONGTYPE" => 0,
                 // A value of unknown size may be large.
-                _ => self.group_bytes_max,
+                _ => self.long_group_bytes_max,
             };
             let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() as u64 + value_bytes;
 
-            let has_enough_keys = index - group_start >= self.group_keys_min;
-            if has_enough_keys && bytes > room {
+            let group_len = index - group_start;
+            let is_short = group_len < SHORT_GROUP_KEYS;
+            let bytes_max =
+                if is_short { self.short_group_bytes_max } else { self.long_group_bytes_max };
+            if group_len > 0 && group_bytes.saturating_add(bytes) > bytes_max {
                 groups.push(&keys[group_start..index]);
                 group_start = index;
-                room = self.group_bytes_max;
+                group_bytes = 0;
             }
-            room = room.saturating_sub(bytes);
+            group_bytes += bytes;
         }
 
         groups.push(&keys[group_start..]);
@@ -141,6 +149,7 @@ mod tests {
     use super::*;
 
     const SMALL: Response = Response::Integer(10);
+    const MEDIUM: Response = Response::Integer(40_000);
     const LARGE: Response = Response::Integer(1_000_000);
 
     fn count_keys_per_group(limits: &ReadLimits, lengths: &[Response]) -> Vec<usize> {
@@ -151,12 +160,21 @@ mod tests {
     #[test]
     fn only_values_that_are_known_to_be_small_share_a_group_of_more_than_a_hundred() {
         let limits = ReadLimits::new(None);
-        let small_then_large = [vec![SMALL; 750], vec![LARGE; 250]].concat();
+        let small_then_medium = [vec![SMALL; 750], vec![MEDIUM; 250]].concat();
         let unknown = vec![Response::Error("NOPERM".into(), "no".into()); 150];
 
         assert_eq!(count_keys_per_group(&limits, &vec![SMALL; 1_000]), [1_000]);
-        assert_eq!(count_keys_per_group(&limits, &small_then_large), [750, 100, 100, 50]);
-        assert_eq!(count_keys_per_group(&limits, &unknown), [100, 50]);
+        assert_eq!(count_keys_per_group(&limits, &small_then_medium), [753, 100, 100, 47]);
+        assert_eq!(count_keys_per_group(&limits, &unknown), [15; 10]);
+    }
+
+    #[test]
+    fn large_values_end_a_group_early_and_a_huge_one_is_read_alone() {
+        const HUGE: Response = Response::Integer(i64::MAX);
+        let limits = ReadLimits::new(None);
+
+        assert_eq!(count_keys_per_group(&limits, &vec![LARGE; 10]), [4, 4, 2]);
+        assert_eq!(count_keys_per_group(&limits, &[HUGE, HUGE, SMALL, SMALL, HUGE]), [1, 1, 2, 1]);
     }
 
     #[test]

@@ -14,7 +14,8 @@
 //! An incomplete backup must never pass for a complete one. If some data cannot be exported, the
 //! export still writes the rest, but then fails with a message that says what is missing and how to
 //! get it. It also marks the backup as incomplete, so that `kvstore client` reports the problem
-//! again, and restores the file only with `--salvage`.
+//! again and fails. From a file, it restores such a backup only with `--salvage`. From a pipe, it
+//! may have written the keys before it sees the mark, so it always restores them.
 //!
 //! A Redis server that is used as a cache may evict keys during the export. The export then fails
 //! too, but the backup is marked as complete: it has every key that the server kept throughout.
@@ -221,7 +222,7 @@ impl Exporter {
 
         let mut reader = ValueReader::default();
         let mut pages = KeyPages::new(None);
-        let mut room = room_before_eviction(client)?;
+        let mut room = if server.may_evict { room_before_eviction(client)? } else { None };
         loop {
             let limits = ReadLimits::new(room);
             let page = pages.fetch_next(client, limits.page_keys_max)?;
