@@ -10,7 +10,8 @@
 //!
 //! A pipeline that gets no reply is sent again. But a frozen server still has the first copy in its
 //! socket, and executes it when it wakes up, on top of any newer writes. The client cannot prevent
-//! that, so it remembers such *abandoned* writes for the caller to report.
+//! that, so it remembers such *abandoned* writes for the caller to report. Behind a load balancer,
+//! a frozen server looks like a closed connection: `usage` tells the two apart.
 //!
 //! ## What is left out
 //!
@@ -23,11 +24,33 @@ use std::io;
 
 use super::failure::{Failure, FailureKind};
 use super::session::{is_outcome_unknown, is_write};
+use super::usage::RecordedConnection;
 use super::{Client, Response, SetupTime, should_try_next_server};
 use crate::base::error::{Error, Result};
 
 /// How often requests are sent all at once, before they are sent one at a time.
 const PIPELINED_ATTEMPTS_MAX: usize = 2;
+
+/// Why a server may still execute a batch of writes that the client has given up on.
+#[derive(Clone, Copy)]
+pub(super) enum Abandonment {
+    /// The server has not replied in time.
+    Silence,
+    /// The connection was closed, and its address then led to another node.
+    Rerouting,
+}
+
+impl Abandonment {
+    fn describe(self, address: &str) -> String {
+        match self {
+            Abandonment::Silence => format!("{address} did not reply to a batch of writes"),
+            Abandonment::Rerouting => format!(
+                "{address} closed the connection during a batch of writes, and then led to another \
+                 node, as a load balancer does if a node hangs"
+            ),
+        }
+    }
+}
 
 impl Client {
     /// Sends several requests at once, and returns their replies in order.
@@ -61,17 +84,30 @@ impl Client {
 
     /// Fails if a pipeline has left writes with a silent server since the last call.
     pub(crate) fn check_no_abandoned_writes(&mut self) -> Result<()> {
-        let addresses = Vec::from_iter(std::mem::take(&mut self.silent_servers));
-        if addresses.is_empty() {
+        let mut causes = Vec::new();
+        for (address, abandonment) in std::mem::take(&mut self.abandoned_batches) {
+            causes.push(abandonment.describe(&address));
+        }
+        if causes.is_empty() {
             return Ok(());
         }
 
         Err(Error::OutcomeUnknown(format!(
-            "{} did not reply to a batch of writes, and may still execute it, which would undo \
-             later writes to those keys. Stop that server or wait until it replies, and then run \
-             this command again",
-            addresses.join(" and ")
+            "{}. The server that got the batch may still execute it, which would undo later writes \
+             to those keys. Stop that server or wait until it replies, and then run this command \
+             again",
+            causes.join(", and ")
         )))
+    }
+
+    /// Notes if the previous connection to the address of `new_connection` has left a batch behind.
+    pub(super) fn detect_abandoned_batch(&mut self, new_connection: &RecordedConnection) {
+        let address = &new_connection.address;
+        let previous = self.recorded_connections.iter().rfind(|other| other.address == *address);
+
+        if previous.is_some_and(|previous| previous.may_hold_writes(new_connection)) {
+            self.abandoned_batches.insert(address.clone(), Abandonment::Rerouting);
+        }
     }
 
     /// Sends `requests` until each has a reply, which may be a refusal.
@@ -82,8 +118,9 @@ impl Client {
                 break;
             }
 
-            let error = match self.round_trip_many(requests) {
-                Ok(replies) => {
+            let mut replies = Vec::new();
+            let error = match self.round_trip_many(requests, &mut replies) {
+                Ok(()) => {
                     self.session.after_pipeline(requests, &replies);
                     return Ok(replies);
                 }
@@ -91,7 +128,7 @@ impl Client {
             };
 
             // With no other server to try, a second pipeline would probably time out too.
-            let failure = self.leave_connection(requests, &error);
+            let failure = self.leave_connection(requests, &replies, &error);
             if failure == FailureKind::Timeout && !self.can_fail_over() {
                 break;
             }
@@ -100,17 +137,28 @@ impl Client {
     }
 
     /// Drops the connection on which `requests` have failed, and returns how they have failed.
-    fn leave_connection(&mut self, requests: &[Vec<&[u8]>], error: &io::Error) -> FailureKind {
+    fn leave_connection(
+        &mut self,
+        requests: &[Vec<&[u8]>],
+        partial_replies: &[Response],
+        error: &io::Error,
+    ) -> FailureKind {
         self.connection = None;
+        let has_writes = requests.iter().any(|args| is_write(args[0]));
 
-        // Only a silent server may still read these requests. One that has closed the connection
-        // may just have restarted, so it gets another try.
         let kind = Failure::new(error, self.silence_timeout).kind;
         if kind == FailureKind::Timeout {
-            if requests.iter().any(|args| is_write(args[0])) {
-                self.silent_servers.insert(self.address().to_string());
+            if has_writes {
+                self.abandoned_batches.insert(self.address().to_string(), Abandonment::Silence);
             }
             self.select_next_address();
+            return kind;
+        }
+
+        // The server may just have restarted, so its address gets another try. The new connection
+        // shows whether it has.
+        if has_writes && let Some(connection) = self.recorded_connections.last_mut() {
+            connection.record_unanswered_writes(partial_replies);
         }
         kind
     }

@@ -3,8 +3,19 @@
 //! A client reconnects and fails over silently. Suppose that node A refuses a restore's first
 //! batch, and node B accepts it. The restore has lost nothing. But if A has accepted a batch, B may
 //! lack its keys. To tell the two apart, a tool needs to know what each connection was used for.
+//!
+//! The record also shows whether a batch that got no reply is dead. If node A has closed the
+//! connection, A has dropped the batch. But a load balancer closes it for a frozen A too, which
+//! executes the batch when it wakes up. The client cannot see who has closed a connection, so it
+//! judges by the node to which the same address leads next.
+//!
+//! ## What is left out
+//!
+//! A node with the same id counts as a restart, even if it is the old process, which is awake again
+//! and is executing the batch. An address that leads nowhere counts as a node that has stopped.
 
 use super::Response;
+use crate::base::error::STOPPING;
 use crate::command::find_command;
 
 /// What a server has done for the client on one connection. Each level includes the earlier ones.
@@ -22,15 +33,27 @@ pub(crate) struct RecordedConnection {
     /// The reply to the `INFO` with which the connection began.
     pub(crate) server_info: Response,
     pub(crate) usage: ConnectionUse,
+    pub(super) address: String,
+    /// Whether the connection was closed before a batch of writes had its replies.
+    has_unanswered_writes: bool,
+    /// Whether the node has said that it is stopping, and so admits no more writes.
+    is_stopping: bool,
 }
 
 impl RecordedConnection {
-    pub(super) fn new(server_info: Response) -> RecordedConnection {
-        RecordedConnection { server_info, usage: ConnectionUse::Unused }
+    pub(super) fn new(address: &str, server_info: Response) -> RecordedConnection {
+        RecordedConnection {
+            server_info,
+            usage: ConnectionUse::Unused,
+            address: address.to_string(),
+            has_unanswered_writes: false,
+            is_stopping: false,
+        }
     }
 
     /// Notes that the server has sent `reply` to `request`.
     pub(super) fn record_reply(&mut self, request: &[&[u8]], reply: &Response) {
+        self.is_stopping |= says_stopping(reply);
         if self.usage == ConnectionUse::Written || matches!(reply, Response::Error(..)) {
             return;
         }
@@ -38,4 +61,34 @@ impl RecordedConnection {
         let has_written = find_command(request[0]).is_some_and(|spec| spec.writes);
         self.usage = if has_written { ConnectionUse::Written } else { ConnectionUse::Read };
     }
+
+    /// Notes that the connection was closed during a batch of writes, after `partial_replies`.
+    pub(super) fn record_unanswered_writes(&mut self, partial_replies: &[Response]) {
+        self.has_unanswered_writes = true;
+        self.is_stopping |= partial_replies.iter().any(says_stopping);
+    }
+
+    /// Returns whether this connection's node may still execute a batch of writes, given the `next`
+    /// connection to the same address.
+    pub(super) fn may_hold_writes(&self, next: &RecordedConnection) -> bool {
+        let node = self.identify_node();
+        let is_same_node = node.is_some() && node == next.identify_node();
+        self.has_unanswered_writes && !self.is_stopping && !is_same_node
+    }
+
+    /// Returns the line of `INFO` that names the server. The id of a node of this store outlasts a
+    /// restart from its data directory. Redis has only the id of its process.
+    fn identify_node(&self) -> Option<&[u8]> {
+        let Response::Bulk(text) = &self.server_info else { return None };
+        find_line(text, b"node_id:").or_else(|| find_line(text, b"run_id:"))
+    }
+}
+
+fn says_stopping(reply: &Response) -> bool {
+    let Response::Error(code, message) = reply else { return false };
+    code == "CLUSTERDOWN" && message.starts_with(STOPPING)
+}
+
+fn find_line<'a>(text: &'a [u8], beginning: &[u8]) -> Option<&'a [u8]> {
+    text.split(|&byte| byte == b'\n').find(|line| line.starts_with(beginning))
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::error::{Code, Error, NOT_STORED, OUTCOME_UNKNOWN};
+use crate::base::error::{Code, Error, NOT_STORED, OUTCOME_UNKNOWN, STOPPING};
 use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::consensus::creation::Creation;
@@ -72,7 +72,7 @@ impl Refusals {
         self.unavailable_count.fetch_add(1, Ordering::Relaxed);
 
         let reason = if self.driver.is_stopping() {
-            Reason::other("stopping: ask another node")
+            Reason::other(STOPPING)
         } else {
             self.unavailable_reason()
         };

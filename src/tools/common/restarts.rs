@@ -119,7 +119,6 @@ impl RestartDetector {
     /// or if a silent server may still execute one. Otherwise returns how many keys the server has
     /// evicted since the client first reached it.
     pub(crate) fn confirm_writes(&self, client: &mut Client) -> Result<u64> {
-        client.check_no_abandoned_writes()?;
         let history = ProcessHistory::take(client)?;
 
         let writers = history.find_earlier_processes(ConnectionUse::Written);
@@ -143,6 +142,9 @@ impl RestartDetector {
                 ),
             }));
         }
+
+        // This comes after the other checks, because a restart also looks like an abandoned batch.
+        client.check_no_abandoned_writes()?;
 
         match history.find_baseline() {
             Some(baseline) => EvictionCounter::since(baseline)?.count(client),

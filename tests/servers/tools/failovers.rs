@@ -7,10 +7,11 @@ use std::net::TcpStream;
 
 use kvstore::client::Response;
 
-use super::unexpected_replies::{Rule, start_mock};
+use super::datasets::restore;
+use super::unexpected_replies::{CLOSE, Rule, start_mock};
 use crate::common::{
     LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, assert_lacks_message,
-    encode_pipeline, have_redis, kvstore, lines_of, listen, require, run_client, spawn,
+    encode_pipeline, have_redis, kvstore, lines_of, listen, require, run, run_client, spawn,
     start_in_memory, wait_for_field, wait_until,
 };
 
@@ -98,6 +99,40 @@ fn a_node_that_restarts_from_its_directory_lacks_the_writes_of_another_node() {
     let ports = nodes.map(|server_info| start_mock(&[ECHO, ("INFO", server_info)]));
 
     restore_over_connections_to(&ports).expect(1, "", MAY_HAVE_LOST_KEYS);
+}
+
+/// A load balancer closes the connection of a frozen node, which keeps the batch in its socket.
+#[test]
+fn a_batch_on_a_closed_connection_is_dead_only_if_its_node_has_restarted_or_was_stopping() {
+    const STOPPING: &str = "-CLUSTERDOWN stopping: ask another node (not stored)";
+    const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
+    const ABANDONED: &str = "…then led to another node…may still execute it…";
+
+    for (first_reply, next_node, code, message) in [
+        (CLOSE, NODE_B, 1, ABANDONED),
+        ("+OK", NODE_B, 1, ABANDONED),
+        (NO_LEADER, NODE_B, 1, ABANDONED),
+        (STOPPING, NODE_B, 0, "keys written: 2 …"),
+        (CLOSE, NODE_A, 0, "keys written: 2 …"),
+        (CLOSE, RESTARTED_NODE_A, 0, "keys written: 2 …"),
+    ] {
+        let first = start_mock(&[("INFO", NODE_A), ("SET a", first_reply), ("SET b", CLOSE)]);
+        let balancer = LoadBalancer::start(&[first, start_mock(&[("INFO", next_node)])]);
+
+        restore(balancer.port, encode_pipeline("SET a 1; SET b 1")).expect(code, "", message);
+    }
+}
+
+/// Node A closes the connection during the batch, and then before it has said who it is.
+#[test]
+fn a_batch_on_a_closed_connection_may_move_to_another_address() {
+    let running = start_mock(&[("INFO", NODE_A), ("SET", CLOSE)]);
+    let node_a = LoadBalancer::start(&[running, start_mock(&[("INFO", CLOSE)])]).port;
+    let node_b = start_mock(&[("INFO", NODE_B)]);
+
+    let mut client = kvstore(format!("client 127.0.0.1:{node_a} --also 127.0.0.1:{node_b}"));
+
+    run(&mut client, encode_pipeline("SET a 1")).expect(0, "", "keys written: 1 …");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use super::RareState;
 use super::backup_file::{Backup, check_blocks};
 use super::cases::{Case, Contents, DAY_MS, Key, PREFIX, ServerKind, Stored};
-use super::faults::FaultPlan;
+use super::faults::{Fault, FaultPlan};
 use super::gateway::{Gateway, Observations, SeenRequest, Servers};
 use super::mock_redis::{MockRedis, find_initial_node};
 use super::real_servers::{RealCluster, RealStore};
@@ -364,7 +364,10 @@ impl<'a> Job<'a> {
             && self.server_kind() != ServerKind::RealCluster
         {
             let message = plan.fault.expected_message(self.tool);
-            assert!(report.stderr.contains(message), "expected {message:?}{context}");
+            let is_batch_in_doubt = matches!(plan.fault, Fault::Restart | Fault::Detour)
+                && report.stderr.contains("during a batch of writes, and then led to another node");
+            let is_explained = report.stderr.contains(message) || is_batch_in_doubt;
+            assert!(is_explained, "expected {message:?}{context}");
         }
         report.into_outcome(missed_count)
     }

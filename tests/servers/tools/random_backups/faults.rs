@@ -65,6 +65,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timing {
     AtStart,
+    /// Before the first `SELECT`. A takeover during a batch would leave that batch in doubt.
     BeforeFirstBatch,
     /// Before a `SCAN`, or the `EXISTS` with which a restore begins a batch. At other points, the
     /// tool would get an error reply, and fail even if its final checks were broken.
@@ -290,6 +291,7 @@ impl FaultPlan {
             let is_suitable = match fault {
                 Fault::Refusal(command) => request.command == command,
                 Fault::RedirectLoop => request.command == "SET",
+                _ if timing == Timing::BeforeFirstBatch => request.command == "SELECT",
                 _ if timing == Timing::BeforeAnyRequest => request.is_about_keys(),
                 _ => request.command == "SCAN" || request.command == "EXISTS",
             };
