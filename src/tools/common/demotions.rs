@@ -15,7 +15,8 @@
 //! ## What is left out
 //!
 //! Redis remembers one previous id, so two planned failovers in a row count as a possible loss. A
-//! replica that has merely stopped counts too, because the master cannot tell why it has left.
+//! replica that has merely stopped counts too, because the master cannot tell why it has left. And
+//! a master that has lost its replica before the tool's first request shows no sign at all.
 
 use super::server_info::{info, info_field, info_number};
 use crate::base::error::Result;
