@@ -60,7 +60,7 @@ const FORMAT: &str = "2";
 const BLOCK_REQUESTS_MAX: usize = 100;
 const BLOCK_BYTES_MAX: usize = 1024 * 1024;
 
-/// How much of an unexpected request an error message quotes.
+/// How much of an unexpected text an error message quotes.
 const QUOTED_BYTES_MAX: usize = 60;
 
 /// The checksum of a backup so far, and the size of its current block.
@@ -235,10 +235,16 @@ impl BackupFault {
     }
 
     /// The fault of a backup that contains `text`, which no export writes.
-    pub(super) fn unexpected(what: &str, text: &[u8]) -> BackupFault {
-        let quoted = text[..text.len().min(QUOTED_BYTES_MAX)].escape_ascii();
-        BackupFault::Damaged(format!("unexpected {what} '{quoted}'"))
+    pub(super) fn unexpected(what: &str, text: &[u8], line_number: u64) -> BackupFault {
+        BackupFault::Damaged(format!("unexpected {what} {} in line {line_number}", quote(text)))
     }
+}
+
+/// Returns the beginning of `text` in quotes, for a message.
+pub(super) fn quote(text: &[u8]) -> String {
+    let shown = text[..text.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+    let ellipsis = if text.len() > QUOTED_BYTES_MAX { "…" } else { "" };
+    format!("'{shown}{ellipsis}'")
 }
 
 /// The result of passing one request to a [`BackupVerifier`].
@@ -285,10 +291,14 @@ impl BackupVerifier {
         Ok(Some(BackupVerifier { checksum, held: Vec::new(), key_count: 0 }))
     }
 
-    /// Checks the next request of the backup.
-    pub(super) fn verify(&mut self, request: OwnedRequest) -> Result<VerifierStep, BackupFault> {
+    /// Checks the next request of the backup, which begins in the line `line_number`.
+    pub(super) fn verify(
+        &mut self,
+        request: OwnedRequest,
+        line_number: u64,
+    ) -> Result<VerifierStep, BackupFault> {
         match BackupMarker::parse(&request) {
-            None => self.add_data(request),
+            None => self.add_data(request, line_number),
             Some(BackupMarker::Checksum(expected)) => self.end_block(expected),
             Some(BackupMarker::End { key_count }) => self.end_backup(key_count),
             Some(BackupMarker::Incomplete) if self.held.is_empty() => Err(BackupFault::Incomplete),
@@ -302,12 +312,16 @@ impl BackupVerifier {
         self.held
     }
 
-    fn add_data(&mut self, request: OwnedRequest) -> Result<VerifierStep, BackupFault> {
+    fn add_data(
+        &mut self,
+        request: OwnedRequest,
+        line_number: u64,
+    ) -> Result<VerifierStep, BackupFault> {
         let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
         match args.as_slice() {
             [b"SET", _key, _value, ..] => self.key_count += 1,
             [b"SELECT", _database] => {}
-            _ => return Err(BackupFault::unexpected("request", &args.join(&b' '))),
+            _ => return Err(BackupFault::unexpected("request", &args.join(&b' '), line_number)),
         }
 
         let Some(checksum) = &mut self.checksum else {

@@ -21,13 +21,16 @@
 //!
 //! A restore is not atomic: keys that were written before an error stay.
 
+use super::quote;
 use super::slot_router::SlotRouter;
 use crate::base::clock::now_ms;
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
+use crate::client::failure::{VALUE_LIMITS, explain_size_limit, is_cannot_connect, is_timeout};
 use crate::client::session::OwnedRequest;
 use crate::client::{Client, Response};
 use crate::command::parse_unsigned;
+use crate::config::VALUE_BYTES_MAX;
 use crate::protocol::resp::parse_integer;
 use crate::tools::common::missing_keys::MissingKeys;
 use crate::tools::common::redis_cluster::is_sharded;
@@ -46,6 +49,9 @@ const REMAINING_TTL_MS_MIN: i64 = 1_000;
 /// The first version of Redis whose `SET` accepts an absolute expiry time, as major and minor
 /// number.
 const PXAT_VERSION_MIN: (u32, u32) = (6, 2);
+
+/// Redis's limits on the size of a request cannot be set below this.
+const REDIS_REQUEST_LIMIT_MIN: usize = 1024 * 1024;
 
 /// Returns whether `request` is a `SET` without a condition, which can safely be sent twice.
 pub(in crate::tools) fn is_plain_set(request: &OwnedRequest) -> bool {
@@ -66,6 +72,8 @@ struct RestoreTarget {
     /// value has expired.
     clock_ahead_ms: i64,
     is_sharded: bool,
+    /// A value of up to this length is within the server's limits, however they are set.
+    safe_value_bytes: usize,
     /// The server's version, if it is a Redis older than [`PXAT_VERSION_MIN`].
     outdated_version: Option<String>,
     restart_detector: RestartDetector,
@@ -78,9 +86,11 @@ impl RestoreTarget {
         let clock_ahead_ms = server_time_ms - now_ms() as i64;
 
         let server_info = default_info(client)?;
+        let is_kvstore = info_field(&server_info, "kvstore_version").is_some();
         Ok(RestoreTarget {
             clock_ahead_ms,
             is_sharded: is_sharded(&server_info),
+            safe_value_bytes: if is_kvstore { VALUE_BYTES_MAX } else { REDIS_REQUEST_LIMIT_MIN },
             outdated_version: find_outdated_version(&server_info),
             restart_detector: RestartDetector::start(client, &server_info),
             router: SlotRouter::default(),
@@ -93,6 +103,25 @@ impl RestoreTarget {
 
         let server_time_ms = now_ms() as i64 + self.clock_ahead_ms;
         option == b"PXAT" && expiry_ms < server_time_ms + REMAINING_TTL_MS_MIN
+    }
+
+    /// Adds a likely cause to the `error` with which `batch` has failed. A server closes a
+    /// connection whose request is too large, and its reason may be lost.
+    fn explain_failure(&self, error: Error, batch: &[OwnedRequest]) -> Error {
+        if is_timeout(&error) || is_cannot_connect(&error) {
+            return error;
+        }
+
+        for request in batch {
+            let len = value_of(request).len();
+            if len > self.safe_value_bytes {
+                let key = quote(key_of(request));
+                return Error::Fatal(format!(
+                    "{error}. The value of {key} may be too long, with {len} bytes: {VALUE_LIMITS}"
+                ));
+            }
+        }
+        error
     }
 
     /// Returns why a `SET` that got `reply` does not count as written, or `None` if it does.
@@ -112,7 +141,7 @@ impl RestoreTarget {
                 "{message}; keys with an expiry time need Redis {major}.{minor} or later, and the \
                  server has version {version}"
             ),
-            _ => message,
+            _ => explain_size_limit(&message).unwrap_or(message),
         }
     }
 }
@@ -261,7 +290,8 @@ impl Restore {
             requests.push(request.iter().map(Vec::as_slice).collect());
         }
 
-        let mut exists_replies = target.router.send(client, &requests)?;
+        let result = target.router.send(client, &requests);
+        let mut exists_replies = result.map_err(|error| target.explain_failure(error, batch))?;
         let set_replies = exists_replies.split_off(exists_count);
         let refusals: Vec<Option<String>> =
             set_replies.into_iter().map(|reply| target.reason_for_refusal(reply)).collect();
@@ -424,4 +454,9 @@ fn exists_request<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
 /// Returns the key of a `SET` request.
 fn key_of(request: &OwnedRequest) -> &[u8] {
     &request[1]
+}
+
+/// Returns the value of a `SET` request.
+fn value_of(request: &OwnedRequest) -> &[u8] {
+    &request[2]
 }

@@ -12,6 +12,9 @@ use crate::base::numbers::format_count;
 /// How many keys an error message lists by name.
 const LISTED_KEYS_MAX: usize = 10;
 
+/// How much of each key it shows. A key may be missing just because it is too long.
+const LISTED_KEY_BYTES_MAX: usize = 200;
+
 /// With this many causes, a server's errors probably vary in a way that [`find_cause`] does not
 /// know. All further ones share a line.
 const CAUSES_MAX: usize = 8;
@@ -59,7 +62,9 @@ impl MissingKeys {
 
         group.count += 1;
         if group.examples.len() < LISTED_KEYS_MAX {
-            group.examples.push(format!("'{}'", key.escape_ascii()));
+            let shown = key[..key.len().min(LISTED_KEY_BYTES_MAX)].escape_ascii();
+            let ellipsis = if key.len() > LISTED_KEY_BYTES_MAX { "…" } else { "" };
+            group.examples.push(format!("'{shown}{ellipsis}'"));
         }
     }
 
@@ -138,6 +143,15 @@ mod tests {
         missing.add_refused(b"user:2", "cannot store user:2".into());
 
         assert_eq!(missing.texts().count(), 1);
+    }
+
+    #[test]
+    fn a_long_key_is_shortened() {
+        let mut missing = MissingKeys::default();
+        missing.add(&[b'k'; 70_000], "too long".into());
+
+        let expected = format!("1 key, '{}…': too long", "k".repeat(LISTED_KEY_BYTES_MAX));
+        assert_eq!(missing.texts().next(), Some(expected));
     }
 
     #[test]

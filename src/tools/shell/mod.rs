@@ -26,6 +26,7 @@ use self::piped::DamagePolicy;
 use self::tokenize::split_args;
 use crate::base::error::{Error, Result};
 use crate::client::failure::escape_control_chars;
+use crate::client::failure::with_timeout_advice;
 use crate::client::{
     Client, ClientBuilder, Response, SetupTime, tolerate_refusal, with_command_line_advice,
     with_hint,
@@ -56,7 +57,7 @@ enum LineOutcome {
 #[doc(hidden)]
 pub fn connect(builder: &ClientBuilder) -> Result<Client> {
     let mut client = builder.build()?;
-    tolerate_refusal(client.reconnect(SetupTime::BeforeRequest))?;
+    tolerate_refusal(client.reconnect(SetupTime::BeforeRequest)).map_err(with_timeout_advice)?;
     Ok(client)
 }
 

@@ -3,12 +3,12 @@
 //!
 //! A Redis Cluster needs a few seconds to form, so those tests run only in CI.
 
-use kvstore::client::Response;
+use kvstore::client::{Response, encode_request};
 
 use super::datasets::{Dataset, fill, read_dataset, restore};
 use super::redis_cluster::start_redis_cluster;
 use crate::common::{
-    LoadBalancer, Output, RawConnection, Redis, Server, encode_pipeline, export, have_redis,
+    LoadBalancer, MIB, Output, RawConnection, Redis, Server, encode_pipeline, export, have_redis,
     kvstore, redis_cli, require, run_kvstore, start_and_connect,
 };
 
@@ -200,6 +200,18 @@ fn a_key_that_redis_refuses_does_not_count_as_replaced() {
 
     connection.check("CONFIG SET maxmemory 1 -> +OK");
     restore(redis.port, &requests).expect(1, "", "keys written: 0 (replaced: 0)…");
+}
+
+#[test]
+fn a_restore_names_a_value_that_exceeds_a_limit_of_redis() {
+    require!(have_redis());
+    let request = encode_request(&[b"SET", b"large", &vec![b'v'; 2 * MIB]]);
+
+    for limit in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+        let redis = Redis::start(&[&format!("--{limit}"), "1mb"]);
+
+        restore(redis.port, &request).expect(1, "", &format!("…'large'…{limit}…"));
+    }
 }
 
 /// An export reads one master after the other, so it could miss a key that moves between them.

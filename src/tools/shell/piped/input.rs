@@ -18,21 +18,20 @@
 //!
 //! This module sends nothing, so the same code can check the input before it is executed.
 
-use std::io::{self, BufRead, ErrorKind, Read};
+use std::io::{self, BufRead, Read};
 
 use super::log_lines::is_log_line;
 use super::read_ahead::StdinBuffer;
+use super::request::RequestReader;
 use crate::base::error::Error;
 use crate::client::Response;
 use crate::client::session::OwnedRequest;
+use crate::command::parse_unsigned;
 use crate::config::Limits;
 use crate::tools::backup::{BackupFault, BackupVerifier, VerifierStep};
 
 /// The UTF-8 byte order mark, which some editors put at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// The most memory for one request: twice the longest value that Redis accepts.
-const REQUEST_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// One step of a script.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +49,7 @@ pub(super) enum InputItem {
 /// Why the rest of the input cannot be read.
 #[derive(Debug)]
 pub(super) enum InputError {
+    /// A fault of a backup, or of the RESP in a bulk load.
     Backup(BackupFault),
     Other(Error),
 }
@@ -103,6 +103,11 @@ impl<R: BufRead> InputReader<R> {
         self.seen == InputSeen::Requests
     }
 
+    /// Returns whether the reader is between the begin marker and the end marker of a backup.
+    pub(super) fn is_in_backup(&self) -> bool {
+        self.backup.is_some()
+    }
+
     /// Returns the requests that were still waiting for their checksum when reading failed.
     pub(super) fn into_unverified(self) -> Vec<OwnedRequest> {
         self.backup.map(BackupVerifier::into_unverified).unwrap_or_default()
@@ -115,8 +120,9 @@ impl<R: BufRead> InputReader<R> {
             self.line_number = self.lines_read;
 
             let item = if starts_request(&line) {
-                let request = self.read_request(&line)?;
-                self.lines_read += count_argument_lines(&request);
+                let mut request_reader = RequestReader::new(&mut self.input, self.line_number);
+                let request = request_reader.read(&line)?;
+                self.lines_read = request_reader.line_number();
                 self.classify_request(request)?
             } else {
                 self.classify_line(line)?
@@ -141,7 +147,8 @@ impl<R: BufRead> InputReader<R> {
 
         if line.len() == bytes_max {
             return Err(invalid_input(&format!(
-                "a line of input is longer than {bytes_max} bytes"
+                "line {} of the input is longer than {bytes_max} bytes",
+                self.lines_read + 1
             )));
         }
 
@@ -152,28 +159,9 @@ impl<R: BufRead> InputReader<R> {
         Ok(if line.is_empty() { None } else { Some(line) })
     }
 
-    /// Reads the rest of the request that begins with `first_line`.
-    fn read_request(&mut self, first_line: &[u8]) -> Result<OwnedRequest, InputError> {
-        // A request is encoded like a reply that is an array of strings, so that parser reads it.
-        let mut whole_request = first_line.chain(&mut self.input);
-        let items = match Response::read_limited(&mut whole_request, REQUEST_BYTES_MAX) {
-            Ok(Response::Array(items)) => items,
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                let reason = "it ends in the middle of a request";
-                return Err(BackupFault::Truncated(reason.into()).into());
-            }
-            // Reading failed, which says nothing about the content of the input.
-            Err(error) if error.raw_os_error().is_some() => return Err(error.into()),
-            _ => return Err(malformed_request()),
-        };
-
-        let args: Option<OwnedRequest> = items.into_iter().map(Response::value).collect();
-        args.ok_or_else(malformed_request)
-    }
-
     fn classify_request(&mut self, request: OwnedRequest) -> Result<Option<InputItem>, InputError> {
         if let Some(backup) = &mut self.backup {
-            return Ok(match backup.verify(request)? {
+            return Ok(match backup.verify(request, self.line_number)? {
                 VerifierStep::Held => None,
                 VerifierStep::Verified(requests) => Some(InputItem::BackupData(requests)),
                 VerifierStep::Complete => {
@@ -185,10 +173,11 @@ impl<R: BufRead> InputReader<R> {
 
         self.backup = BackupVerifier::begin(&request)?;
         if self.backup.is_none() && self.seen == InputSeen::Lines {
-            return Err(invalid_input(
-                "the input has text before its first RESP request, so it may be a backup whose \
-                 beginning is missing. If the text is commands, run them separately",
-            ));
+            return Err(invalid_input(&format!(
+                "the input has text before its first RESP request in line {}, so it may be a \
+                 backup whose beginning is missing. If the text is commands, run them separately",
+                self.line_number
+            )));
         }
         self.seen = InputSeen::Requests;
 
@@ -212,7 +201,17 @@ impl<R: BufRead> InputReader<R> {
             if is_log_line(&line) || !has_line_end {
                 return Ok(None);
             }
-            return Err(BackupFault::unexpected("line", &line).into());
+            return Err(BackupFault::unexpected("text", &line, self.line_number).into());
+        }
+
+        // The next line is an argument that its request has left over, and must not be executed.
+        if self.seen == InputSeen::Requests && is_length_line(&line) {
+            return Err(BackupFault::Damaged(format!(
+                "line {} is a length outside any request. Check the number of arguments and the \
+                 lengths in the request before it",
+                self.line_number
+            ))
+            .into());
         }
 
         if self.seen == InputSeen::Nothing {
@@ -260,14 +259,9 @@ fn starts_request(line: &[u8]) -> bool {
     matches!(line, [b'*'] | [b'*', b'0'..=b'9', ..])
 }
 
-/// Returns how many lines the arguments of a request take up in RESP. Each has a line with its
-/// length, and then its bytes and a line end.
-fn count_argument_lines(request: &OwnedRequest) -> u64 {
-    let mut lines = 0;
-    for argument in request {
-        lines += 2 + argument.iter().filter(|&&byte| byte == b'\n').count();
-    }
-    lines as u64
+/// Returns whether `line` gives the length of an argument, as `$5` does.
+fn is_length_line(line: &[u8]) -> bool {
+    line.strip_prefix(b"$").is_some_and(|digits| parse_unsigned::<u64>(digits).is_some())
 }
 
 /// Fails unless the first word of the input is UTF-8 without zero bytes. This catches a compressed
@@ -282,12 +276,6 @@ fn check_is_text(first_line: &[u8]) -> Result<(), InputError> {
         ));
     }
     Ok(())
-}
-
-fn malformed_request() -> InputError {
-    let reason = "a request is not valid RESP. A terminal (docker exec -t) or an editor may have \
-                  changed its line ends";
-    BackupFault::Damaged(reason.into()).into()
 }
 
 fn invalid_input(message: &str) -> InputError {
@@ -380,6 +368,43 @@ mod tests {
             let mut damaged = backup.clone();
             damaged.replace_range(removed.clone(), "");
             assert!(read_all(damaged.as_bytes()).is_err(), "{removed:?}");
+        }
+    }
+
+    /// Each fault follows a request of five lines, one of which is inside its value.
+    #[test]
+    fn a_fault_in_a_request_is_reported_with_its_cause_and_line() {
+        const FIRST_REQUEST: &str = "*1\r\n$5\r\na\nb\nc\r\n";
+
+        for (faulty, reason) in [
+            ("*1\r\n$6\r\nZürich\r\n", "the length 6 in line 7 does not match"),
+            ("*1\r\n$5\r\nBern\r\n*0\r\n", "the length 5 in line 7 does not match"),
+            ("*1\r\n$6\r\nBern\r\n*0\r\n", "the length 6 in line 7 does not match"),
+            ("*1\r\n$9\r\nBern\r\n", "or the length in line 7 is too large"),
+            ("*1\r\n$4\r\nBern", "request in line 6. The rest or its last CR LF is missing"),
+            ("*1\r\n$999999999\r\nBern\r\n", "the length 999999999 in line 7 exceeds"),
+            ("*1\r\n$-1\r\n", "line 7 should be a length, such as $5, but is '$-1'"),
+            ("*1\r\n$ 4\r\nBern\r\n", "line 7 should be a length, such as $5, but is '$ 4'"),
+            ("*1\r\nBern\r\n", "line 7 should be a length, such as $5, but is 'Bern'"),
+            ("*2\r\n$1\r\na\r\n*0\r\n", "line 6 announces 2 arguments, so line 9 should be"),
+            ("*2\r\n$1\r\na\r\n", "line 6. The rest is missing, or its number of arguments"),
+            ("*1\r\n$1\r\na\r\n$8\r\nFLUSHALL\r\n", "line 9 is a length outside any request"),
+            ("*1 \r\n$1\r\na\r\n", "line 6 should be a number of arguments"),
+            (r"*1\r\n$1\r\na\r\n", "line 6 should be a number of arguments"),
+            ("*1\n$1\na\n", "line 6 does not end in a single CR LF"),
+            ("*1\r$1\ra\r", "line 6 does not end in a single CR LF"),
+            ("*1\r\r\n$1\r\r\na\r\r\n", "line 6 does not end in a single CR LF"),
+            ("*1\r\n$1\r\na\n*0\r\n", "line 8 does not end in a single CR LF"),
+        ] {
+            let result = read_all(format!("{FIRST_REQUEST}{faulty}").as_bytes());
+
+            let Err(InputError::Backup(
+                BackupFault::Damaged(message) | BackupFault::Truncated(message),
+            )) = result
+            else {
+                panic!("{faulty:?}: {result:?}");
+            };
+            assert!(message.contains(reason), "{faulty:?}: {message}");
         }
     }
 

@@ -24,13 +24,14 @@
 //! piped backup has lost its beginning and starts inside a value that is longer than the pipe, the
 //! lines of that value are taken for commands.
 //!
-//! `input` has the grammar, the shell's `guard` enforces the second rule, and `log_lines`
-//! recognizes the messages that other programs have left around a backup. `read_ahead` tells
-//! whether the input pauses.
+//! `input` has the grammar, and `request` parses RESP. The shell's `guard` enforces the second
+//! rule, and `log_lines` recognizes the messages that other programs have left around a backup.
+//! `read_ahead` tells whether the input pauses.
 
 mod input;
 mod log_lines;
 mod read_ahead;
+mod request;
 
 use std::io::{BufRead, BufReader, ErrorKind, Seek, SeekFrom};
 
@@ -47,6 +48,7 @@ use super::{
 use crate::base::error::{Error, Result};
 use crate::base::platform;
 use crate::client::Client;
+use crate::client::failure::with_timeout_advice;
 use crate::client::session::OwnedRequest;
 use crate::tools::backup::BackupFault;
 use crate::tools::backup::restore::{Restore, is_plain_set};
@@ -78,8 +80,7 @@ pub(super) fn run(client: &mut Client, policy: DamagePolicy) -> Result<bool> {
 
     // The queued keys have been verified, so send them even if the script has stopped early.
     let restore_result = script.restore.finish(script.client);
-    result?;
-    let restored_all = restore_result?;
+    let restored_all = result.and(restore_result).map_err(with_timeout_advice)?;
 
     if script.client.session().is_queuing() {
         let message = "the input ends after MULTI without EXEC, so the transaction was discarded";
@@ -98,7 +99,7 @@ pub(super) fn run(client: &mut Client, policy: DamagePolicy) -> Result<bool> {
 /// The first pass. Fails if the input has a fault, and returns whether it has any RESP requests.
 fn check_stdin(input: &mut impl BufRead, policy: DamagePolicy) -> Result<bool> {
     let file = platform::stdin_file();
-    let FirstPass { has_requests, has_intact_data, error } = match file.as_ref() {
+    let FirstPass { has_requests, has_intact_data, subject, error } = match file.as_ref() {
         Some(mut file) => {
             // This handle shares its position with standard input.
             let start = file.stream_position()?;
@@ -130,7 +131,7 @@ fn check_stdin(input: &mut impl BufRead, policy: DamagePolicy) -> Result<bool> {
         }
         _ => "Nothing was written; to restore the keys before that point, pass --salvage",
     };
-    Err(backup_error(&fault, consequence))
+    Err(fault_error(subject, &fault, consequence))
 }
 
 /// What reading the input up to its first error has revealed.
@@ -138,6 +139,8 @@ struct FirstPass {
     has_requests: bool,
     /// Whether `--salvage` would find anything to restore before the error.
     has_intact_data: bool,
+    /// What a message calls the part of the input at which the pass has ended.
+    subject: &'static str,
     error: Option<InputError>,
 }
 
@@ -162,7 +165,13 @@ fn find_first_error(input: impl BufRead) -> FirstPass {
             Err(error) => break Some(error),
         }
     };
-    FirstPass { has_requests: reader.has_seen_requests(), has_intact_data, error }
+    let subject = name_subject(&reader);
+    FirstPass { has_requests: reader.has_seen_requests(), has_intact_data, subject, error }
+}
+
+/// Returns what to blame for a fault at the position of `reader`. A bulk load is no backup.
+fn name_subject(reader: &InputReader<impl BufRead>) -> &'static str {
+    if reader.is_in_backup() { "the backup" } else { "the input" }
 }
 
 /// Returns `bytes` without their last line if that is incomplete.
@@ -171,14 +180,17 @@ fn complete_lines(bytes: &[u8]) -> &[u8] {
     &bytes[..len]
 }
 
-fn backup_error(fault: &BackupFault, consequence: &str) -> Error {
+fn fault_error(subject: &str, fault: &BackupFault, consequence: &str) -> Error {
     let problem = match fault {
         BackupFault::Truncated(reason) => format!("is truncated: {reason}"),
         BackupFault::Incomplete => "is incomplete: its export could not read all data".to_string(),
         BackupFault::Damaged(reason) => format!("is damaged: {reason}"),
-        BackupFault::Unusable(reason) => format!("cannot be restored: {reason}"),
+        // Only a backup has markers, even if the reader has not got past its first.
+        BackupFault::Unusable(reason) => {
+            return Error::Fatal(format!("the backup cannot be restored: {reason}. {consequence}"));
+        }
     };
-    Error::Fatal(format!("the backup {problem}. {consequence}"))
+    Error::Fatal(format!("{subject} {problem}. {consequence}"))
 }
 
 /// A script in progress.
@@ -247,9 +259,10 @@ impl<'a> Script<'a> {
             }
         };
 
+        let subject = name_subject(&reader);
         if fault == BackupFault::Incomplete {
             let consequence = "It was restored to its end, but no input after it was executed";
-            return Err(backup_error(&fault, consequence));
+            return Err(fault_error(subject, &fault, consequence));
         }
 
         // The last keys of a truncated backup have no checksum, but no sign of damage either.
@@ -262,7 +275,7 @@ impl<'a> Script<'a> {
                 consequence += "; to restore the last ones without a checksum, pass --salvage";
             }
         }
-        Err(backup_error(&fault, &consequence))
+        Err(fault_error(subject, &fault, &consequence))
     }
 
     fn execute_item(&mut self, item: InputItem) -> Result<()> {
