@@ -48,7 +48,7 @@ use crate::tools::common::sources::{KeySource, KeySources};
 use crate::tools::stdio::{self, Blocking};
 use completeness::{check_has_cluster_data, check_log_applied};
 use groups::ReadLimits;
-use pages::KeyPages;
+use pages::{KeyPages, SHORT_PAGE_KEYS};
 use reader::{FetchedValue, ValueReader, list_databases};
 
 const OUTPUT_BUFFER_BYTES: usize = 1 << 20;
@@ -225,7 +225,13 @@ impl Exporter {
         let mut room = if server.may_evict { room_before_eviction(client)? } else { None };
         loop {
             let limits = ReadLimits::new(room);
-            let page = pages.fetch_next(client, limits.page_keys_max)?;
+            let mut page = pages.fetch_next(client, limits.page_keys_max)?;
+
+            // Sizes and values cost a round trip each, so short pages share them. A cache may have
+            // no room for that.
+            while room.is_none() && page.len() <= SHORT_PAGE_KEYS && !pages.is_complete() {
+                page.extend(pages.fetch_next(client, limits.page_keys_max)?);
+            }
 
             for keys in limits.split_page(client, &page, has_linearizable_reads)? {
                 let values = reader.read(client, keys)?;

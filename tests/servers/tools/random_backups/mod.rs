@@ -202,7 +202,8 @@ impl Coverage {
         if count("DEL") > count("SCAN") {
             self.rare_states.insert(RareState::PageDeletedInParts);
         }
-        if count("MGETPXAT") > count("SCAN") {
+        let reads_values = |request: &SeenRequest| request.command == "MGETPXAT";
+        if requests.windows(2).any(|pair| pair.iter().all(reads_values)) {
             self.rare_states.insert(RareState::FullGroup);
         }
         if count("EXISTS") > 1 {
