@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use kvstore::client::Response;
+use kvstore::client::{Response, encode_request};
 
 use super::cases::{Key, Stored};
 use super::gateway::{Request, parse_number};
@@ -55,6 +55,30 @@ impl Backup {
         }
         backup
     }
+}
+
+/// Returns a backup with the same effect, in which a wrong value precedes each right one. It has
+/// format 1, which needs no checksums.
+pub fn add_outdated_writes(mut bytes: &[u8]) -> Vec<u8> {
+    let mut backup = encode_request(&[b"CLIENT", b"SETNAME", b"kvstore-export-begins"]);
+    let mut write_count = 0;
+
+    while let Some(request) = read_request(&mut bytes) {
+        let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+        if args[0] == b"SET" {
+            let mut outdated = args.clone();
+            outdated[2] = b"outdated";
+            backup.extend(encode_request(&outdated));
+            write_count += 2;
+        }
+        if args[0] != b"CLIENT" {
+            backup.extend(encode_request(&args));
+        }
+    }
+
+    let end_marker = format!("kvstore-export-ends-keys:{write_count}");
+    backup.extend(encode_request(&[b"CLIENT", b"SETNAME", end_marker.as_bytes()]));
+    backup
 }
 
 /// Checks that each block ends where the format says, with the checksum of all data so far.

@@ -5,10 +5,10 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use super::RareState;
-use super::backup_file::{Backup, check_blocks};
+use super::backup_file::{Backup, add_outdated_writes, check_blocks};
 use super::cases::{Case, Contents, DAY_MS, Key, PREFIX, ServerKind, Stored};
 use super::faults::{Fault, FaultPlan};
-use super::gateway::{Gateway, Observations, SeenRequest, Servers};
+use super::gateway::{Gateway, Observations, REFUSED_RETRIES, SeenRequest, Servers};
 use super::mock_redis::{MockRedis, find_initial_node};
 use super::real_servers::{RealCluster, RealStore};
 use crate::common::{Server, is_like, kvstore, run};
@@ -173,8 +173,17 @@ impl<'a> Job<'a> {
             command.args(["--delete-prefix", PREFIX]);
         }
 
+        let mut input = self.backup.clone();
+        if plan.is_some_and(|plan| plan.fault == Fault::RepeatedRefusals) {
+            // With an untried address for each retry, no time limit can end the failover.
+            for _ in 0..=REFUSED_RETRIES {
+                command.args(["--also", &harness.gateway.address_of(kind)]);
+            }
+            input = add_outdated_writes(&self.backup);
+        }
+
         let ((code, stdout, stderr), seen, final_contents) =
-            harness.gateway.serve_during(kind, servers, plan, || self.run_command(command));
+            harness.gateway.serve_during(kind, servers, plan, || self.run_command(command, &input));
 
         let context = format!(
             "\n{case}\n{tool:?} with the database {database:?} and the fault {plan:?}\n\
@@ -184,9 +193,9 @@ impl<'a> Job<'a> {
     }
 
     /// Returns the exit code, the exact bytes of standard output, and standard error.
-    fn run_command(&self, mut command: Command) -> (Option<i32>, Vec<u8>, String) {
+    fn run_command(&self, mut command: Command, input: &[u8]) -> (Option<i32>, Vec<u8>, String) {
         if self.tool == Tool::Restore {
-            let output = run(&mut command, &self.backup);
+            let output = run(&mut command, input);
             return (output.code, output.stdout.into_bytes(), output.stderr);
         }
 

@@ -48,6 +48,9 @@ pub enum Fault {
     Refusal(&'static str),
     /// The victim closes each connection that asks for a page of more than a few keys.
     ReplyLimit,
+    /// The victim has no leader for one `SET`, and then for some of those that are sent again. The
+    /// restore has further addresses, and writes each key twice, so the order matters.
+    RepeatedRefusals,
     /// The victim redirects the `SET` of one key to itself.
     RedirectLoop,
     /// Another client overwrites and deletes keys while they are being read.
@@ -144,10 +147,15 @@ fn list_faults_with_special_timing(server: ServerKind) -> Vec<(Fault, Timing)> {
     use Timing::*;
 
     match server {
-        ServerKind::Store => vec![(Detour, BeforeAnyBatch), (EarlyTakeover, BeforeFirstBatch)],
+        ServerKind::Store => vec![
+            (Detour, BeforeAnyBatch),
+            (EarlyTakeover, BeforeFirstBatch),
+            (RepeatedRefusals, BeforeAnyRequest),
+        ],
         ServerKind::Redis => vec![
             (Detour, BeforeAnyBatch),
             (ReplyLimit, BeforeAnyBatch),
+            (RepeatedRefusals, BeforeAnyRequest),
             (Crash, BeforeFinalChecks),
             (Restart, BeforeFinalChecks),
             (Demotion, BeforeFinalChecks),
@@ -181,7 +189,7 @@ impl Fault {
 
         match self {
             Refusal("GET" | "PTTL" | "STRLEN" | "MGETPXAT") | Writer => tool == Tool::Export,
-            Refusal("SET" | "EXISTS") | RedirectLoop => tool == Tool::Restore,
+            Refusal("SET" | "EXISTS") | RedirectLoop | RepeatedRefusals => tool == Tool::Restore,
             EarlyTakeover | EarlyTakeoverAndEviction => tool == Tool::Restore,
             Refusal("DEL") => tool == Tool::DeletePrefix,
             Refusal("SCAN") | ReplyLimit => tool != Tool::Restore,
@@ -201,7 +209,7 @@ impl Fault {
 
         match self {
             Disconnect | EarlyTakeover | PlannedFailover | Refusal("STRLEN" | "EXISTS") => true,
-            ReplyLimit => true,
+            ReplyLimit | RepeatedRefusals => true,
             Reshard | ReshardAndReturn | Migration | StaleSlotMap => tool == Tool::Restore,
             Writer => server != ServerKind::WithoutTransactions,
             _ => false,
@@ -290,7 +298,7 @@ impl FaultPlan {
         for (index, request) in requests.iter().enumerate() {
             let is_suitable = match fault {
                 Fault::Refusal(command) => request.command == command,
-                Fault::RedirectLoop => request.command == "SET",
+                Fault::RedirectLoop | Fault::RepeatedRefusals => request.command == "SET",
                 _ if timing == Timing::BeforeFirstBatch => request.command == "SELECT",
                 _ if timing == Timing::BeforeAnyRequest => request.is_about_keys(),
                 _ => request.command == "SCAN" || request.command == "EXISTS",

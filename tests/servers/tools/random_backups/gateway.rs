@@ -32,6 +32,9 @@ const WRITER_EXPIRY_MS: i64 = 9_999_999_999_999;
 /// The longest page that a server with [`Fault::ReplyLimit`] sends.
 const LIMITED_PAGE_KEYS: usize = 20;
 
+/// On how many further connections [`Fault::RepeatedRefusals`] strikes.
+pub const REFUSED_RETRIES: usize = 2;
+
 pub type Request = Vec<Vec<u8>>;
 
 /// The nodes behind the gateway.
@@ -130,6 +133,7 @@ impl Gateway {
             phase: FaultPhase::Pending,
             generations: [0; NODE_COUNT],
             balanced_count: 0,
+            retry_count: 0,
             first_refused: None,
             listed_keys: BTreeSet::new(),
             random: Random(0),
@@ -179,6 +183,8 @@ struct Run {
     generations: [usize; NODE_COUNT],
     /// How many connections the load balancer has had.
     balanced_count: usize,
+    /// How many connections have been opened since the fault began.
+    retry_count: usize,
     /// The first request that the fault has refused. Later ones are refused if they have its key.
     first_refused: Option<Request>,
     listed_keys: BTreeSet<Key>,
@@ -214,6 +220,9 @@ impl Run {
         if node == BALANCER {
             node = self.balanced_count % MASTER_COUNT;
             self.balanced_count += 1;
+        }
+        if self.phase != FaultPhase::Pending {
+            self.retry_count += 1;
         }
         Session { node, generation: self.generations[node], ..Session::default() }
     }
@@ -326,6 +335,7 @@ impl Run {
     fn find_refusal(&mut self, node: usize, request: &Request) -> Option<Response> {
         let (command, refusal) = match self.find_fault_of(node)? {
             Fault::Refusal(command) => (command, error_reply("ERR", "refused by the test")),
+            Fault::RepeatedRefusals => return self.find_repeated_refusal(request),
             Fault::RedirectLoop => {
                 ("SET", error_reply("MOVED", &format!("0 127.0.0.1:{}", self.ports[node])))
             }
@@ -339,6 +349,21 @@ impl Run {
         let first_refused = self.first_refused.get_or_insert_with(|| request.clone());
         let has_argument = first_refused.get(1).is_none_or(|argument| request.contains(argument));
         has_argument.then_some(refusal)
+    }
+
+    /// Refuses the planned write, and then other ones in each retry. So a write that was accepted
+    /// the first time may be refused the second time.
+    fn find_repeated_refusal(&mut self, request: &Request) -> Option<Response> {
+        if request[0] != b"SET" {
+            return None;
+        }
+
+        let is_refused = match self.retry_count {
+            0 => self.first_refused.replace(request.clone()).is_none(),
+            1..=REFUSED_RETRIES => self.random.one_in(3),
+            _ => false,
+        };
+        is_refused.then(|| error_reply("CLUSTERDOWN", "no leader (not stored)"))
     }
 
     /// Sometimes deletes the key that is about to be read, or gives it a new value and expiry time.

@@ -22,9 +22,10 @@
 //!
 //! ## What is left out
 //!
-//! A run has one fault, which strikes before the tool's final checks. The backup itself is not
-//! damaged: see `restores.rs` and `damaged_backups.rs` for that. This store runs as a single node
-//! in memory: `exports.rs` and `failovers.rs` have its clusters and disks.
+//! A run has one kind of fault, which begins before the tool's final checks. Only some kinds strike
+//! again during the retry. The backup itself is not damaged: see `restores.rs` and
+//! `damaged_backups.rs` for that. This store runs as a single node in memory: `exports.rs` and
+//! `failovers.rs` have its clusters and disks.
 
 mod backup_file;
 mod cases;
