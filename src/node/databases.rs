@@ -339,6 +339,7 @@ mod tests {
 
     use super::*;
     use crate::config::Configuration;
+    use crate::store::tests::make_keys_with_shared_cursors;
 
     /// Runs a scan to its end, and returns its pages.
     fn scan_all_pages(node: &Node, mut options: ScanOptions) -> Vec<ScanPage> {
@@ -366,15 +367,24 @@ mod tests {
             }
         }
 
+        let colliding_keys = make_keys_with_shared_cursors("short:");
+        for key in &colliding_keys {
+            node.execute(&Operation::put(key.as_bytes(), b"v"), &mut state).unwrap();
+        }
+
         let unlimited =
             ScanOptions { comparisons: u64::MAX, ..ScanOptions::scan(0, usize::MAX, None) };
         for limits in [
+            // With a limit of one, a page would end between any two keys.
+            ScanOptions { visits: 1, ..unlimited },
+            ScanOptions { found: 1, ..unlimited },
             ScanOptions { visits: 7, ..unlimited },
             ScanOptions { found: 7, ..unlimited },
             ScanOptions { bytes: 9_000, ..unlimited },
             ScanOptions { comparisons: 1_000, ..unlimited },
         ] {
-            for (pattern, expected_count) in [(None, 1_200), (Some(&b"short:*"[..]), 600)] {
+            for (pattern, numbered_count) in [(None, 1_200), (Some(&b"short:*"[..]), 600)] {
+                let expected_count = numbered_count + colliding_keys.len();
                 let pages = scan_all_pages(&node, ScanOptions { pattern, ..limits });
                 assert!(pages.len() > 1 || pattern.is_none());
 

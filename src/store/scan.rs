@@ -87,7 +87,7 @@ impl KeyValueStore {
 }
 
 /// Returns the cursor of a key.
-fn cursor_of(key: &[u8]) -> u64 {
+pub(super) fn cursor_of(key: &[u8]) -> u64 {
     // The low bits of the hash select the shard. Rotate them to the top, so that they sort first.
     key_hash(key).rotate_right(SHARD_BITS) >> (u64::BITS - CURSOR_BITS)
 }
@@ -148,7 +148,9 @@ mod tests {
 
     use super::*;
     use crate::store::digest::shard_of;
-    use crate::store::tests::{make_keys_in_one_bucket, scan_all, write_next_version};
+    use crate::store::tests::{
+        make_keys_in_one_bucket, make_keys_with_shared_cursors, scan_all, write_next_version,
+    };
 
     fn put(store: &KeyValueStore, key: &str) {
         write_next_version(store, key.as_bytes(), Some(b"v"));
@@ -164,8 +166,13 @@ mod tests {
 
     #[test]
     fn a_scan_returns_every_key_exactly_once_while_others_come_and_go() {
+        let colliding_keys = make_keys_with_shared_cursors("stays:");
+
         for count in [0, 1, 7, 10, 1_000, 100_000] {
             let store = KeyValueStore::new();
+            for key in &colliding_keys {
+                put(&store, key);
+            }
             for number in 0..5_000 {
                 put(&store, &format!("stays:{number}"));
             }
@@ -183,7 +190,7 @@ mod tests {
             let distinct: HashSet<&Vec<u8>> = keys.iter().collect();
             assert_eq!(distinct.len(), keys.len(), "no key is returned twice, count {count}");
             let stayed = distinct.iter().filter(|key| key.starts_with(b"stays:")).count();
-            assert_eq!(stayed, 5_200, "count {count}");
+            assert_eq!(stayed, 5_200 + colliding_keys.len(), "count {count}");
         }
     }
 
