@@ -23,7 +23,7 @@ fn every_tool_accepts_every_way_to_name_a_server() {
         format!("127.0.0.1 --timeout 20 {port}"),
     ] {
         run_kvstore(format!("client {name} GET colour")).expect(0, "blue\n", "");
-        run_kvstore(format!("export {name}")).expect(0, "…blue…", "exported 1 key…");
+        run_kvstore(format!("export {name}")).expect(0, "…blue…", "…exported 1 key…");
     }
 
     // A closed port shows which address is dialed, without running a benchmark.

@@ -78,7 +78,7 @@ fn a_node_that_is_alone_on_the_ports_of_the_script_can_be_exported_in_ci() {
     let mut command = machine.0.run_on(0, binary());
     let output = run(command.args(["export", "localhost:8081"]), "");
 
-    output.expect(0, "…", "exported 0 keys…");
+    output.expect(0, "…", "…exported 0 keys…");
 }
 
 /// A machine of its own, on which tests can use the ports that `run_server.sh` joins together.

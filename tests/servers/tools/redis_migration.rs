@@ -38,7 +38,7 @@ fn an_export_goes_through_redis_cli_into_redis_into_another_node_and_back() {
 
     // An export can also be limited to one database.
     let one_database = export(&source, "--database 3");
-    one_database.expect(0, "…in database 3.…", "exported 1 key in …");
+    one_database.expect(0, "…in database 3.…", "…exported 1 key in …");
     assert_eq!(one_database.stdout.matches("\r\nSET\r\n").count(), 1);
     assert_eq!(export(&source, "-n 3").success(), one_database.stdout);
 }
@@ -78,7 +78,7 @@ fn an_export_does_not_make_redis_evict_keys() {
     set_large_values(&mut connection, 50);
     limit_free_memory(&mut connection, 1_000_000);
 
-    export_from(redis.port).expect(0, "…", "exported 50 keys…");
+    export_from(redis.port).expect(0, "…", "…exported 50 keys…");
 
     assert_eq!(connection.info_number("evicted_keys"), 0);
 }
@@ -96,7 +96,7 @@ fn a_redis_that_may_evict_is_read_in_large_batches_while_it_has_room() {
     }
     let balancer = LoadBalancer::start(&[redis.port]);
 
-    export_from(balancer.port).expect(0, "…", "exported 300 keys…");
+    export_from(balancer.port).expect(0, "…", "…exported 300 keys…");
 
     let round_trips = balancer.count_round_trips();
     assert!(round_trips < ROUND_TRIPS_MAX, "{round_trips} round trips");
@@ -111,7 +111,7 @@ fn an_export_from_a_cache_stays_below_the_usual_limit_for_clients() {
     set_large_values(&mut connection, 100);
     connection.check("CONFIG SET maxmemory-clients 5% -> +OK");
 
-    export_from(redis.port).expect(0, "…", "exported 100 keys…");
+    export_from(redis.port).expect(0, "…", "…exported 100 keys…");
 
     assert_eq!(connection.info_number("evicted_clients"), 0);
 }
@@ -131,7 +131,7 @@ fn an_export_is_complete_although_redis_closes_its_connections() {
             let mut connection = RawConnection::connect(redis.port);
             let count_before = connection.info_number("total_connections_received");
 
-            export_from(redis.port).expect(0, "…kvstore-export-ends…", "exported 50 keys…");
+            export_from(redis.port).expect(0, "…kvstore-export-ends…", "…exported 50 keys…");
 
             let opened = connection.info_number("total_connections_received") - count_before;
             assert!(opened >= connections_min, "{opened} connections with {policy} and {limit}");
@@ -151,7 +151,7 @@ fn a_full_redis_is_exported_with_its_expiry_times() {
     limit_free_memory(&mut connection, -500_000);
     connection.check("SET more v -> -OOM…");
 
-    export_from(redis.port).expect(0, "…PXAT\r\n$13\r\n999999999…", "exported 11 keys…");
+    export_from(redis.port).expect(0, "…PXAT\r\n$13\r\n999999999…", "…exported 11 keys…");
 }
 
 /// The usual ACL for a backup refuses `TIME`, without which a `PTTL` cannot be made absolute.
@@ -166,7 +166,7 @@ fn an_export_without_the_servers_time_reports_the_keys_that_expire() {
 
     let exported = export_from(redis.port);
 
-    exported.expect(1, "…Ada…", "exported 1 key…It is missing 1 key, 'session': …TIME…");
+    exported.expect(1, "…Ada…", "…exported 1 key…It is missing 1 key, 'session': …TIME…");
     assert!(!exported.stdout.contains("session"), "{}", exported.stdout);
 }
 
