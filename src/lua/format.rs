@@ -3,6 +3,7 @@
 //! In `string.format('%-8s%05.1f', name, rate)`, each *directive* starts with `%` and is replaced
 //! with the next argument. The supported conversions are `s`, `d`, `i`, `x`, `X`, `f` and `g`.
 
+use super::budget::Budget;
 use super::values::{Value, invalid_arguments_error, to_integer};
 use crate::base::error::{Error, Result};
 use crate::base::numbers::format_significant;
@@ -14,7 +15,7 @@ const WIDTH_MAX: usize = 99;
 const DEFAULT_PRECISION: usize = 6;
 
 /// Replaces each directive in `template` with the next of the `arguments`.
-pub(super) fn format(template: &[u8], arguments: &[Value]) -> Result<Vec<u8>> {
+pub(super) fn format(template: &[u8], arguments: &[Value], budget: &mut Budget) -> Result<Vec<u8>> {
     let mut arguments = arguments.iter();
 
     // Every part but the first follows a `%`. It holds a directive, and then literal text.
@@ -40,6 +41,7 @@ pub(super) fn format(template: &[u8], arguments: &[Value]) -> Result<Vec<u8>> {
         let Some(argument) = arguments.next() else {
             return Err(Error::refused("too few arguments for 'string.format'"));
         };
+        budget.count_conversion()?;
         let directive = String::from_utf8_lossy(directive);
         output.extend(FormatDirective::parse(&directive)?.format(argument)?);
         output.extend(literal);

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::budget::Budget;
 use super::evaluator::{ELEMENT_COST, Evaluator};
 use super::format::format;
 use super::redis_api::OnCommandError;
@@ -70,7 +71,7 @@ impl Evaluator<'_> {
                     // Charge for the arguments too, which may be long even if the result is short.
                     self.charge(total_string_len(arguments))?;
                 }
-                let result = PureCall { name, arguments }.evaluate()?;
+                let result = PureCall { name, arguments }.evaluate(&mut self.budget)?;
                 self.charge(result.string_len())?;
                 Ok(result)
             }
@@ -154,7 +155,7 @@ struct PureCall<'a> {
 }
 
 impl PureCall<'_> {
-    fn evaluate(&self) -> Result<Value> {
+    fn evaluate(&self, budget: &mut Budget) -> Result<Value> {
         let Some((first, rest)) = self.arguments.split_first() else {
             return Err(self.error());
         };
@@ -167,13 +168,13 @@ impl PureCall<'_> {
             "math.abs" => Value::Number(self.number(first)?.abs()),
             "math.ceil" => Value::Number(self.number(first)?.ceil()),
             "math.floor" => Value::Number(self.number(first)?.floor()),
-            "math.max" => self.extremum(first, rest, f64::gt)?,
-            "math.min" => self.extremum(first, rest, f64::lt)?,
+            "math.max" => self.extremum(first, rest, f64::gt, budget)?,
+            "math.min" => self.extremum(first, rest, f64::lt, budget)?,
 
             "string.len" => Value::Number(self.string(first)?.len() as f64),
             "string.lower" => Value::Str(self.string(first)?.to_ascii_lowercase().into()),
             "string.upper" => Value::Str(self.string(first)?.to_ascii_uppercase().into()),
-            "string.format" => Value::Str(format(&self.string(first)?, rest)?.into()),
+            "string.format" => Value::Str(format(&self.string(first)?, rest, budget)?.into()),
             "string.sub" => substring(&self.string(first)?, rest)?,
 
             // Any other function only gets here if its arguments have matched none of its forms.
@@ -203,9 +204,11 @@ impl PureCall<'_> {
         first: &Value,
         rest: &[Value],
         is_better: fn(&f64, &f64) -> bool,
+        budget: &mut Budget,
     ) -> Result<Value> {
         let mut best = self.number(first)?;
         for argument in rest {
+            budget.count_conversion()?;
             let candidate = self.number(argument)?;
             if is_better(&candidate, &best) {
                 best = candidate;

@@ -4,7 +4,7 @@
 //! compute one value from the values of their children.
 
 use super::evaluator::{ELEMENT_COST, Evaluator, STEP_COST};
-use super::values::{Value, invalid_arguments_error, parsing_cost, total_string_len};
+use super::values::{LUA_DIGITS, Value, invalid_arguments_error, parsing_cost, total_string_len};
 use crate::base::error::Result;
 
 /// The cost of an empty table, which allocates room for several elements at once.
@@ -134,7 +134,7 @@ impl Evaluator<'_> {
         // Charge before allocating, so that a string that exceeds the budget is never built.
         self.charge(total_string_len(values) + values.len() * separator.string_len())?;
 
-        let parts: Option<Vec<_>> = values.iter().map(Value::to_bytes).collect();
+        let parts = self.convert_to_strings(values, LUA_DIGITS)?;
         let (Some(parts), Some(separator)) = (parts, separator.to_bytes()) else {
             return Err(invalid_arguments_error(Operator::Concat.symbol(), values));
         };

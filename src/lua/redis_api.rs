@@ -46,10 +46,7 @@ impl Evaluator<'_> {
     pub fn redis_call(&mut self, arguments: &[Value], on_error: OnCommandError) -> Result<Value> {
         self.charge(total_string_len(arguments) / COMMAND_BYTES_PER_UNIT)?;
 
-        let args: Option<Vec<_>> = arguments
-            .iter()
-            .map(|argument| argument.to_bytes_with_digits(COMMAND_ARGUMENT_DIGITS))
-            .collect();
+        let args = self.convert_to_strings(arguments, COMMAND_ARGUMENT_DIGITS)?;
         let result = match args {
             // An `Err` means that the node has failed. Not even `redis.pcall` catches that.
             Some(args) if !args.is_empty() => (self.execute_command)(&args)?,
@@ -128,7 +125,7 @@ impl Evaluator<'_> {
         // string for every reference to it.
         self.charge(STEP_COST + value.string_len())?;
         if depth > REPLY_DEPTH_MAX {
-            return Err(self.limit_error("the script's result is nested too deeply"));
+            return Err(self.budget.limit_error("the script's result is nested too deeply"));
         }
 
         let result = match value {
@@ -181,7 +178,8 @@ impl Evaluator<'_> {
             return Ok(Some(ScriptReply::status(&status)));
         }
         if let Value::Number(number) = self.field(table, "double") {
-            return Ok(Some(ScriptReply::Double(number)));
+            self.budget.count_conversion()?;
+            return Ok(Some(ScriptReply::double(number)));
         }
         if let Some(digits) = self.copy_string_field(table, "big_number")? {
             return Ok(Some(ScriptReply::big_number(&digits)));

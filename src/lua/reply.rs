@@ -21,7 +21,8 @@ const EXACT_DIGITS: usize = 17;
 pub(super) enum ScriptReply {
     /// A single value of a type that commands return too.
     Plain(OpResult),
-    Double(f64),
+    /// The number is formatted already, so that the time for that counts towards the budget.
+    Double(String),
     BigNumber(String),
     Verbatim {
         format: [u8; FORMAT_NAME_LEN],
@@ -49,6 +50,10 @@ impl ScriptReply {
         ScriptReply::Plain(OpResult::RawError(line))
     }
 
+    pub fn double(number: f64) -> Self {
+        ScriptReply::Double(format_double(number))
+    }
+
     pub fn big_number(digits: &[u8]) -> Self {
         ScriptReply::BigNumber(to_single_line(digits))
     }
@@ -65,7 +70,7 @@ impl ScriptReply {
 
         match self {
             ScriptReply::Plain(result) => encoder.result(result),
-            ScriptReply::Double(number) => encode_number(',', &format_double(*number), encoder),
+            ScriptReply::Double(digits) => encode_number(',', digits, encoder),
             ScriptReply::BigNumber(digits) => encode_number('(', digits, encoder),
             ScriptReply::Verbatim { format, text } if is_resp3 => {
                 let header = format!("={}\r\n", FORMAT_NAME_LEN + ":".len() + text.len());

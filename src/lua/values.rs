@@ -10,7 +10,7 @@ use crate::base::error::Error;
 use crate::base::numbers::format_significant;
 
 /// The number of significant digits with which Lua 5.1 converts a number to a string (`%.14g`).
-const LUA_DIGITS: usize = 14;
+pub(super) const LUA_DIGITS: usize = 14;
 
 /// The length of the longest string that is parsed as a number.
 const NUMBER_BYTES_MAX: usize = 1_000;

@@ -146,8 +146,8 @@ fn a_script_is_charged_for_comparing_parsing_and_returning_long_strings() {
     }
 }
 
-/// Starts a server, and connects to it with a long timeout. Without optimization, a script needs
-/// seconds of processor time to use up its budget, which can take minutes on an overloaded machine.
+/// Starts a server, and connects to it with a long timeout. Without optimization, a script may
+/// use up its processor time, which can take minutes on an overloaded machine.
 fn start_for_slow_scripts() -> (Server, RawConnection) {
     let (server, connection) = start_and_connect(&[]);
     connection.stream.set_read_timeout(Some(15 * WAIT_TIMEOUT)).unwrap();

@@ -1,7 +1,8 @@
-//! The memory and the file descriptors that this process uses.
+//! The memory, the file descriptors and the processor time that this process uses.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_long};
 use std::fs;
+use std::time::Duration;
 
 use super::{IS_LINUX, check_status};
 
@@ -20,10 +21,34 @@ struct ResourceLimit {
     hard: LimitValue,
 }
 
+/// C's `struct timespec`.
+#[repr(C)]
+struct TimeSpec {
+    seconds: c_long,
+    nanoseconds: c_long,
+}
+
 const RLIMIT_NOFILE: c_int = if IS_LINUX { 7 } else { 8 };
+
+/// The second value is that of macOS. The BSDs each have another one.
+const CLOCK_THREAD_CPUTIME_ID: c_int = if IS_LINUX { 3 } else { 16 };
 
 unsafe extern "C" {
     fn getrlimit(resource: c_int, limit: *mut ResourceLimit) -> c_int;
+    fn clock_gettime(clock: c_int, time: *mut TimeSpec) -> c_int;
+}
+
+/// Returns for how long the calling thread has run on a processor, or `None` if that is unknown.
+pub fn thread_processor_time() -> Option<Duration> {
+    if !IS_LINUX && !cfg!(target_os = "macos") {
+        return None;
+    }
+
+    let mut time = TimeSpec { seconds: 0, nanoseconds: 0 };
+    // SAFETY: The call writes one `struct timespec`, and `time` has that layout.
+    check_status(unsafe { clock_gettime(CLOCK_THREAD_CPUTIME_ID, &mut time) }).ok()?;
+
+    Some(Duration::new(time.seconds.try_into().ok()?, time.nanoseconds.try_into().ok()?))
 }
 
 /// Returns the limit on open file descriptors (`ulimit -n`), or `None` if there is none.

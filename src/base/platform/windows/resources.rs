@@ -1,6 +1,7 @@
-//! The memory that this process uses.
+//! The memory and the processor time that this process uses.
 
 use std::os::windows::io::RawHandle;
+use std::time::Duration;
 
 use super::process::GetCurrentProcess;
 use super::{Bool, check_success};
@@ -16,10 +17,35 @@ struct MemoryCounters {
     other_fields: [usize; 6],
 }
 
+/// Windows' `FILETIME`, which counts units of 100 ns.
+type FileTime = u64;
+
+const NANOSECONDS_PER_UNIT: u64 = 100;
+
 #[link(name = "kernel32")]
 unsafe extern "system" {
     fn K32GetProcessMemoryInfo(process: RawHandle, counters: *mut MemoryCounters, len: u32)
     -> Bool;
+    safe fn GetCurrentThread() -> RawHandle;
+    fn GetThreadTimes(
+        thread: RawHandle,
+        created: *mut FileTime,
+        exited: *mut FileTime,
+        kernel: *mut FileTime,
+        user: *mut FileTime,
+    ) -> Bool;
+}
+
+/// Returns a time that advances only with the system's timer, about every 16 ms.
+pub fn thread_processor_time() -> Option<Duration> {
+    let [mut created, mut exited, mut kernel, mut user]: [FileTime; 4] = [0; 4];
+    // SAFETY: The call writes one `FILETIME`, which has 64 bits, to each of the four variables.
+    let has_succeeded = unsafe {
+        GetThreadTimes(GetCurrentThread(), &mut created, &mut exited, &mut kernel, &mut user)
+    };
+
+    check_success(has_succeeded).ok()?;
+    Some(Duration::from_nanos((kernel + user) * NANOSECONDS_PER_UNIT))
 }
 
 /// Returns `None`. A process may have millions of handles, so it runs out of threads first.
