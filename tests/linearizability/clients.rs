@@ -41,6 +41,7 @@ pub struct Session<'a> {
     /// spreads the clients over the servers, and advances after every failure.
     address_index: usize,
     connection: Option<BufReader<TcpStream>>,
+    password: Option<&'a str>,
     /// The last value that this client read from any key, or 0. Conditional deletes compare with
     /// it, so that they have a chance to succeed.
     last_read: Value,
@@ -54,8 +55,14 @@ impl<'a> Session<'a> {
             addresses,
             address_index: client,
             connection: None,
+            password: None,
             last_read: 0,
         }
+    }
+
+    /// Makes the session log in whenever it connects.
+    pub fn with_password(self, password: &'a str) -> Session<'a> {
+        Session { password: Some(password), ..self }
     }
 
     /// Puts a value that no other operation writes.
@@ -197,13 +204,23 @@ impl<'a> Session<'a> {
         result
     }
 
+    fn connect(&self) -> Option<BufReader<TcpStream>> {
+        let address = &self.addresses[self.address_index % self.addresses.len()];
+        let stream = open(address, TIMEOUT, TIMEOUT).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+        let mut connection = BufReader::new(stream);
+
+        if let Some(password) = self.password {
+            connection.get_mut().write_all(&encode_pipeline(&format!("AUTH '{password}'"))).ok()?;
+            assert_eq!(Response::read(&mut connection).ok()?, Response::Simple("OK".into()));
+        }
+        Some(connection)
+    }
+
     fn round_trip(&mut self, commands: &str) -> Result<Response, Outcome> {
         // If connecting fails, nothing has been sent. After that, a failure proves nothing.
         if self.connection.is_none() {
-            let address = &self.addresses[self.address_index % self.addresses.len()];
-            let stream = open(address, TIMEOUT, TIMEOUT).map_err(|_| Outcome::Dropped)?;
-            stream.set_read_timeout(Some(TIMEOUT)).map_err(|_| Outcome::Dropped)?;
-            self.connection = Some(BufReader::new(stream));
+            self.connection = Some(self.connect().ok_or(Outcome::Dropped)?);
         }
         let connection = self.connection.as_mut().expect("connected");
         connection.get_mut().write_all(&encode_pipeline(commands)).map_err(|_| Outcome::Unknown)?;

@@ -35,8 +35,8 @@ fn concurrent_scripts_lose_no_increment() {
     server.connect().expect_value("key", (CLIENTS * INCREMENTS_PER_CLIENT).to_string());
 }
 
-/// Only the followers have loaded the script, so the leader knows it once one of them has relayed
-/// it. The clients differ in their database and their version of RESP, and share the relays.
+/// Only the followers have loaded the script, so the leader knows it once one of them has forwarded
+/// it. The clients differ in their database and their version of RESP, and share the links.
 #[test]
 fn scripts_on_a_busy_key_all_succeed_at_followers_with_the_settings_of_their_clients() {
     const CLIENTS: usize = 8;
@@ -56,7 +56,7 @@ fn scripts_on_a_busy_key_all_succeed_at_followers_with_the_settings_of_their_cli
         let hash = follower.query(&format!("SCRIPT LOAD '{SCRIPT}'"));
 
         let mut rounds = 0;
-        wait_until("a script has been relayed", || {
+        wait_until("a script has been forwarded", || {
             let requests = format!("SET {client} x; EVALSHA {hash} 1 {client}; GET {client}");
             follower.check(&format!("{requests} -> +OK; [:…, 'x', {null}]; {null}"));
 
@@ -73,7 +73,7 @@ fn scripts_on_a_busy_key_all_succeed_at_followers_with_the_settings_of_their_cli
 }
 
 #[test]
-fn a_follower_relays_a_script_to_a_leader_that_has_a_password() {
+fn a_follower_forwards_a_script_to_a_leader_that_has_a_password() {
     let configure_node =
         || Node::raft().with(&["--request-timeout=60"]).env("KVSTORE_PASSWORD", PASSWORD);
     let connect = |node: &Node| {

@@ -11,8 +11,8 @@ use kvstore::client::Client;
 
 use crate::common::released::{oldest_release, previous_release};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, assert_ok, assert_within, binary, client, poll, put_all,
-    query, replication_number, start_linked, under_load, wait_for_field, wait_for_reply,
+    FAST_ELECTIONS, Node, RaftCluster, assert_ok, assert_within, binary, client, in_threads, poll,
+    put_all, query, replication_number, start_linked, under_load, wait_for_field, wait_for_reply,
     wait_for_value, wait_until, wait_until_linked,
 };
 
@@ -124,6 +124,17 @@ fn a_new_follower_renames_through_an_old_leader() {
     assert_eq!(leader.info("role"), "master");
 }
 
+/// An old leader takes a forwarded script for a transaction that conflicts. A new leader serves an
+/// old follower's scripts in whichever way that version sends them.
+#[test]
+#[ignore = "builds the released version, and the oldest supported one"]
+fn scripts_on_a_busy_key_count_exactly_under_a_leader_of_either_version() {
+    for old in [previous_release(), oldest_release()].into_iter().flatten() {
+        check_scripts_on_a_busy_key(old, binary());
+        check_scripts_on_a_busy_key(binary(), old);
+    }
+}
+
 #[test]
 #[ignore = "builds the released version"]
 fn a_node_that_was_offline_does_not_resurrect_deleted_keys() {
@@ -225,6 +236,39 @@ fn start_raft_nodes(programs: [&Path; 3]) -> RaftCluster {
     let nodes = programs
         .map(|program| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(program)));
     RaftCluster::from_nodes(nodes)
+}
+
+/// Has several clients of a follower increment one key with a script. A script may starve, but the
+/// key must count exactly those that succeed.
+fn check_scripts_on_a_busy_key(leaders_program: &Path, followers_program: &Path) {
+    const CLIENTS: usize = 4;
+    const SCRIPTS_PER_CLIENT: usize = 25;
+    const INCREMENT: &str = r#"EVAL 'return redis.call("INCR", KEYS[1])' 1 hits"#;
+
+    // The first node creates the cluster, and the second never campaigns.
+    let leader = Node::raft().with_program(Command::new(leaders_program));
+    let follower = Node::raft().with_program(Command::new(followers_program));
+    let follower = follower.with(&["--election-timeout=60000", "--request-timeout=60"]);
+    let cluster = RaftCluster::from_nodes([leader, follower]);
+
+    let replies = in_threads(CLIENTS, |_| {
+        let mut connection = cluster[1].connect();
+        (0..SCRIPTS_PER_CLIENT).map(|_| connection.query(INCREMENT)).collect::<Vec<_>>()
+    });
+
+    let mut counts = Vec::new();
+    for reply in replies.concat() {
+        match reply.strip_prefix(':') {
+            Some(count) => counts.push(count.parse::<usize>().expect("a number")),
+            None => assert!(reply.contains("other clients kept changing"), "{reply}"),
+        }
+    }
+    counts.sort();
+    assert_eq!(counts, Vec::from_iter(1..=counts.len()), "a script was lost or repeated");
+
+    // The operations that carry a forwarded script must not have been executed.
+    cluster[0].connect().check(&format!("GET hits; DBSIZE -> '{}'; :1", counts.len()));
+    assert_eq!(replication_number(&cluster[1], "links_broken"), 0);
 }
 
 /// Stops a node, starts `program` on its data directory, and waits until all links are live.

@@ -119,6 +119,25 @@ fn a_flush_is_encoded_as_a_delete_of_the_empty_key() {
 }
 
 /// A round trip cannot notice a changed code, but a node of another release would.
+/// A leader of version 0.5 takes this marker for a watched key that is unchanged. The marker of a
+/// script has its golden bytes in `clients::forward_script`.
+#[test]
+fn the_marker_of_a_flushdb_encodes_to_its_golden_bytes() {
+    let mut request = request_of(vec![Mutation::FlushAll]);
+    request.wants_results = true;
+    request.spare_other_databases();
+
+    #[rustfmt::skip]
+    let golden = [
+        49, 0, 0, 0, // the length
+        1, 1, 0, 0, 0, // wants results, one watched key
+        0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // the marker
+        1, 0, 0, 0, // one operation
+        1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+    ];
+    assert_eq!(encode(&[request]), golden);
+}
+
 #[test]
 fn each_action_encodes_to_its_golden_codes() {
     let mut codes = Vec::new();

@@ -1,0 +1,239 @@
+//! How the leader runs the scripts that a follower has [forwarded](super::forward_script).
+//!
+//! Follower B sends leader A one message with a `SET` and two scripts. A first handles it like any
+//! other message: it appends the `SET`, and finds that the two scripts conflict, as their marker
+//! ensures. Then A runs each script, appends its writes as a transaction, and replaces the conflict
+//! in its reply with the script's outcome. So whatever goes wrong here, the reply stays true.
+//!
+//! A script may be slow, so no lock is held while it runs, and heartbeats go on. But B's link
+//! carries one message at a time, so B's other requests wait. A therefore starts no further run
+//! after [`TIME_SLICE`]. It never interrupts a run, or a slow script could not complete.
+//!
+//! # Invariants
+//!
+//! - **A script is appended here or not at all.** A node that no longer leads does not pass it on.
+//!   Otherwise a replaced leader could run a script long after its client has given up on it.
+//! - **All entries of a reply have one term,** because the reply names only one.
+//! - **Every reply of a script waits for a new entry,** even if the script has only read or has
+//!   failed. It may have seen values that are not committed yet.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::forward_script::{EncodedReply, ScriptCall, ScriptOutcome};
+use crate::base::error::{Error, Result};
+use crate::base::types::Term;
+use crate::command::operation::{Expiry, Mutation, OpResult, Operation, ResultKind};
+use crate::config::VALUE_BYTES_MAX;
+use crate::consensus::driver::Driver;
+use crate::consensus::state_machine::evaluate::Proposed;
+use crate::consensus::state_machine::request::{
+    AtomicRequest, FORWARD_BYTES_MAX, decode_proposals,
+};
+use crate::peers::link::inbound::InboundPeer;
+use crate::peers::messages::raft_messages::ForwardReply;
+use crate::store::KeyValueStore;
+use crate::store::version::{Version, cluster_time_ms};
+
+/// For how long the leader starts runs for one message. That is enough for a full message of
+/// ordinary scripts, and far less than a request's timeout.
+pub(crate) const TIME_SLICE: Duration = Duration::from_millis(100);
+
+/// Runs a script once, without storing anything. Returns `None` to leave it to the follower.
+pub(crate) type Interpreter<'a> =
+    dyn Fn(&ScriptCall, &mut ScriptReads) -> Option<ScriptResult> + 'a;
+
+/// What one run of a script wants to store, and its reply for the case that this succeeds.
+pub(crate) struct ScriptResult {
+    pub(crate) writes: Vec<ScriptWrite>,
+    pub(crate) reply: EncodedReply,
+}
+
+/// The state in which a script leaves a key that it has written.
+pub(crate) struct ScriptWrite {
+    pub(crate) key: Vec<u8>,
+    /// `None` if the script has deleted the key.
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) expiry_ms: Option<u64>,
+}
+
+impl ScriptWrite {
+    pub(crate) fn to_mutation(&self) -> Mutation<'_> {
+        let operation = match (&self.value, self.expiry_ms) {
+            (None, _) => Operation::delete(&self.key),
+            (Some(value), None) => Operation::put(&self.key, value),
+            (Some(value), Some(ms)) => Operation::set(&self.key, value, Expiry::At(ms as i64)),
+        };
+        Mutation::Key(operation)
+    }
+}
+
+/// A follower's connection, with the parts that its scripts need. It has no state of its own.
+pub(crate) struct ScriptRunner<'a> {
+    pub(crate) from: &'a InboundPeer,
+    pub(crate) driver: &'a Driver,
+    pub(crate) store: &'a KeyValueStore,
+    pub(crate) interpreter: &'a Interpreter<'a>,
+    pub(crate) time_slice: Duration,
+}
+
+impl ScriptRunner<'_> {
+    /// Runs the scripts among `proposals`, and puts their outcomes into `reply`, which is this
+    /// node's reply to those proposals so far.
+    pub(crate) fn run_all(&self, proposals: &[u8], reply: &mut ForwardReply) -> Result<()> {
+        let mut waiting = find_scripts(proposals, reply)?;
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        for (position, _) in &waiting {
+            reply.results[*position] = ScriptOutcome::Deferred.into_result();
+        }
+
+        // Small scripts can have large replies, so the size of the message needs a limit too.
+        let mut result_bytes: usize = reply.results.iter().map(OpResult::size_bytes).sum();
+        let started_at = Instant::now();
+
+        while result_bytes <= FORWARD_BYTES_MAX
+            && let Some((position, call)) = waiting.pop_front()
+        {
+            let outcome = self.run_once(&call, reply)?;
+            if outcome == ScriptOutcome::Conflicted {
+                waiting.push_back((position, call));
+            }
+
+            reply.results[position] = outcome.into_result();
+            result_bytes += reply.results[position].size_bytes();
+
+            if started_at.elapsed() >= self.time_slice {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a script, appends its transaction, and extends the entries of `reply` to that entry.
+    fn run_once(&self, call: &ScriptCall, reply: &mut ForwardReply) -> Result<ScriptOutcome> {
+        let mut reads = ScriptReads::new(self.driver, self.store, reply.term);
+        let Some(result) = (self.interpreter)(call, &mut reads) else {
+            return Ok(ScriptOutcome::Declined);
+        };
+
+        // Check the sizes now. Once the writes are appended, the reply has to be delivered.
+        let transaction = reads.to_transaction(&result.writes);
+        if result.reply.len() > VALUE_BYTES_MAX || transaction.check_length().is_err() {
+            return Ok(ScriptOutcome::Declined);
+        }
+
+        // The follower may have replaced this connection during the run.
+        let proposed = self.from.while_current(|| Ok(self.append(&transaction, reply.term)))?;
+        let Some(proposed) = proposed else {
+            return Ok(ScriptOutcome::Declined);
+        };
+        if let Some(range) = &mut reply.appended {
+            range.last_index = proposed.entry.index;
+        }
+
+        match proposed.result {
+            OpResult::List(_) => Ok(ScriptOutcome::Appended(result.reply)),
+            OpResult::Null => Ok(ScriptOutcome::Conflicted),
+            // The transaction has turned out to be too large, and has written nothing.
+            _ => Ok(ScriptOutcome::Declined),
+        }
+    }
+
+    /// Adds `transaction` to the log, unless this node has stopped accepting proposals in `term`.
+    fn append(&self, transaction: &AtomicRequest, term: Term) -> Option<Proposed> {
+        self.driver.with_store_replica(|store_replica| {
+            let is_same_term = store_replica.raft.term() == term;
+            if !is_same_term || !store_replica.can_accept_proposals() {
+                return None;
+            }
+
+            let proposed =
+                store_replica.add_to_open_entry(transaction, cluster_time_ms(), self.store);
+            store_replica.raft.notify_on_commit(self.from.id(), proposed.entry.index);
+            Some(proposed)
+        })
+    }
+}
+
+/// Returns the scripts that the leader has accepted, each with the position of its result.
+fn find_scripts<'p>(
+    proposals: &'p [u8],
+    reply: &ForwardReply,
+) -> Result<VecDeque<(usize, ScriptCall<'p>)>> {
+    let mut scripts = VecDeque::new();
+
+    // Most messages have no conflict, and so no script. Do not decode those a second time.
+    if !reply.results.contains(&OpResult::Null) {
+        return Ok(scripts);
+    }
+
+    // A proposal that has no result was not accepted, and the follower will send it again.
+    let accepted = decode_proposals(proposals)?.into_iter().take(reply.results.len());
+    for (position, requests) in accepted.enumerate() {
+        if let Some(call) = requests.last().and_then(ScriptCall::from_request) {
+            scripts.push_back((position, call));
+        }
+    }
+    Ok(scripts)
+}
+
+/// The keys that one run of a script has read on the leader.
+pub(crate) struct ScriptReads<'a> {
+    driver: &'a Driver,
+    store: &'a KeyValueStore,
+    /// The term in which this node, as its leader, has accepted the script.
+    term: Term,
+    watched: Vec<(Vec<u8>, Option<Version>)>,
+    expired_keys: Vec<Vec<u8>>,
+}
+
+impl<'a> ScriptReads<'a> {
+    fn new(driver: &'a Driver, store: &'a KeyValueStore, term: Term) -> Self {
+        ScriptReads { driver, store, term, watched: Vec::new(), expired_keys: Vec::new() }
+    }
+
+    /// Watches `key`, and returns the value and the expiry that it has at the end of the log.
+    pub(crate) fn watch_and_get(&mut self, key: &[u8]) -> Result<Option<(Vec<u8>, Option<u64>)>> {
+        self.driver.with_store_replica(|store_replica| {
+            // On any other node, a state transfer may have taken the store ahead of the log.
+            if store_replica.raft.leader_term() != Some(self.term) {
+                return Err(Error::refused("this node is no longer the leader"));
+            }
+
+            store_replica.with_latest_record(key, self.store, |record| {
+                let version = record.and_then(|record| record.live_version(cluster_time_ms()));
+                self.watched.push((key.to_vec(), version));
+
+                let Some(current) = record.and_then(|record| record.current()) else {
+                    return Ok(None);
+                };
+                let has_expired = version.is_none();
+                if has_expired {
+                    self.expired_keys.push(key.to_vec());
+                    return Ok(None);
+                }
+                Ok(Some((current.value.to_vec(), current.expiry_ms)))
+            })
+        })
+    }
+
+    /// Returns the transaction that stores `writes`, unless a key that was read has changed.
+    fn to_transaction<'t>(&'t self, writes: &'t [ScriptWrite]) -> AtomicRequest<'t> {
+        // A request that wants its results gets an entry even if it writes nothing.
+        let mut transaction = AtomicRequest { wants_results: true, ..AtomicRequest::default() };
+        for (key, version) in &self.watched {
+            transaction.watched.push((key, *version));
+        }
+
+        // The script was told that these values are gone. Evaluating a read deletes them, so that
+        // they cannot return under a leader with a slower clock.
+        for key in &self.expired_keys {
+            transaction.mutations.push(Mutation::Key(Operation::read(key, ResultKind::Flag)));
+        }
+
+        transaction.mutations.extend(writes.iter().map(ScriptWrite::to_mutation));
+        transaction
+    }
+}

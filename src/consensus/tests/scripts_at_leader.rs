@@ -1,0 +1,323 @@
+//! What a leader does with the scripts that a follower forwards. The test plays the follower, and
+//! can make something happen just before or after a run of the real interpreter.
+
+use std::cell::{Cell, RefCell};
+
+use super::clients::{serve_clients_with, set_request, write};
+use super::links::{TestLink, commit_all, depose, elect, elected_leader};
+use super::*;
+use crate::consensus::clients::forward_script::{ScriptCall, ScriptOutcome};
+use crate::consensus::clients::run_scripts::{ScriptReads, ScriptResult};
+use crate::consensus::peer_requests::PeerRequests;
+use crate::consensus::state_machine::request::{AtomicRequest, FORWARD_BYTES_MAX, Proposal};
+use crate::lua;
+use crate::node::Node;
+use crate::peers::messages::raft_messages::ForwardReply;
+
+const INCREMENT: &str = "return redis.call('INCR', 'k')";
+const READ: &str = "return redis.call('GET', 'k')";
+
+const FOLLOWER_ID: NodeId = 3;
+const MEMORY_BYTES_MAX: u64 = 1_000;
+
+/// The moments at which a test can interfere with a script.
+#[derive(Clone, Copy, PartialEq)]
+enum Moment {
+    BeforeRun,
+    BeforeAppend,
+}
+
+struct Scene {
+    leader: TestNode,
+    node: Node,
+    link: RefCell<TestLink>,
+    time_slice: Duration,
+}
+
+impl Scene {
+    /// Starts a leader that has time for every script.
+    fn start() -> Scene {
+        let (leader, link) = elected_leader(&ModelDisk::default());
+        let mut configuration = leader.consensus.configuration.clone();
+        configuration.memory_bytes_max = MEMORY_BYTES_MAX;
+
+        let node = serve_clients_with(&leader, configuration);
+        Scene { leader, node, link: RefCell::new(link), time_slice: TEST_TIMEOUT }
+    }
+
+    fn forward(&self, requests: &[AtomicRequest]) -> ForwardReply {
+        self.forward_with(requests, |_| ()).expect("the leader replies")
+    }
+
+    /// Sends one message, which has a proposal for each of `requests` and asks for a read index.
+    fn forward_with(
+        &self,
+        requests: &[AtomicRequest],
+        interfere: impl Fn(Moment),
+    ) -> Result<ForwardReply> {
+        let mut proposals = Vec::new();
+        for request in requests {
+            let mut proposal = Proposal::default();
+            proposal.push(request);
+            proposals.extend_from_slice(proposal.bytes());
+        }
+        let message = PeerRequest::Forward { wants_read: true, proposals };
+
+        let interpreter = |call: &ScriptCall, reads: &mut ScriptReads| -> Option<ScriptResult> {
+            interfere(Moment::BeforeRun);
+            let result = lua::run_for_follower(&self.node, call, reads);
+            interfere(Moment::BeforeAppend);
+            result
+        };
+        let handler = PeerRequests {
+            script_time_slice: self.time_slice,
+            ..self.leader.consensus.peer_requests(&self.leader.connections[&FOLLOWER_ID])
+        };
+
+        let encoded = handler.handle(message.clone(), || true, &interpreter)?;
+        match decode_reply(&message, &encoded) {
+            PeerReply::Forward(reply) => Ok(reply),
+            other => panic!("this is not a reply to FORWARD: {other:?}"),
+        }
+    }
+
+    /// Has another client set the key `k` to 1, in an entry that is sealed but not committed.
+    fn overwrite_key(&self) {
+        write(&self.leader, b"k", &mut self.leader.consensus.new_batch());
+    }
+
+    fn last_index(&self) -> Index {
+        let driver = &self.leader.consensus.driver;
+        driver.with_store_replica(|store_replica| store_replica.last_index_with_open())
+    }
+
+    /// Commits and applies the whole log, and returns the value of the key `k`.
+    fn commit_and_read_key(&self) -> Option<String> {
+        commit_all(&self.leader, &mut self.link.borrow_mut());
+        self.leader.consensus.applier.apply_entries();
+
+        let value = contents_of(&self.node.store).remove("k")?;
+        Some(String::from_utf8(value).expect("the value is text"))
+    }
+}
+
+fn script(source: &str) -> AtomicRequest<'_> {
+    let call = ScriptCall {
+        source: source.as_bytes(),
+        keys: Vec::new(),
+        arguments: Vec::new(),
+        database: 0,
+        format: ReplyFormat::Resp2,
+    };
+    call.to_request()
+}
+
+fn appended(reply: &str) -> OpResult {
+    ScriptOutcome::Appended(format!("{reply}\r\n").into_bytes()).into_result()
+}
+
+fn plain_result() -> OpResult {
+    OpResult::List(vec![OpResult::Ok])
+}
+
+#[test]
+fn the_scripts_of_a_message_build_on_each_other_and_share_an_entry_with_its_writes() {
+    let scene = Scene::start();
+    let next_index = scene.last_index() + 1;
+
+    let reply = scene.forward(&[set_request(b"k"), script(INCREMENT), script(INCREMENT)]);
+
+    assert_eq!(reply.results, [plain_result(), appended(":2"), appended(":3")]);
+    assert_eq!(reply.appended.map(|range| range.last_index), Some(next_index));
+    assert_eq!(scene.commit_and_read_key().as_deref(), Some("3"));
+    assert_eq!(contents_of(&scene.node.store).len(), 1, "a field of a script was stored");
+}
+
+/// Each script sees a value that is not committed, from an entry after the one of its marker.
+#[test]
+fn a_script_that_only_reads_or_fails_waits_for_the_entries_that_it_has_seen() {
+    for (source, expected) in [
+        (READ, "$1\r\n1"),
+        ("error('found ' .. redis.call('GET', 'k'))", "-ERR found 1"),
+        (
+            "local t = {redis.call('INCR', 'k')} t[2] = t return t",
+            "-ERR the script's result is nested too deeply",
+        ),
+    ] {
+        let scene = Scene::start();
+        let seen_index = Cell::new(0);
+
+        let reply = scene.forward_with(&[script(source)], |moment| {
+            if moment == Moment::BeforeRun {
+                scene.leader.consensus.driver.seal_and_persist();
+                scene.overwrite_key();
+                seen_index.set(scene.last_index());
+            }
+        });
+
+        let reply = reply.expect("the leader replies");
+        assert_eq!(reply.results, [appended(expected)]);
+        assert!(reply.appended.expect("an entry").last_index > seen_index.get(), "{source}");
+        assert_eq!(scene.commit_and_read_key().as_deref(), Some("1"), "{source}");
+    }
+}
+
+#[test]
+fn a_script_whose_key_changes_during_its_run_is_run_again() {
+    let scene = Scene::start();
+    let has_interfered = Cell::new(false);
+
+    let reply = scene.forward_with(&[script(INCREMENT)], |moment| {
+        if moment == Moment::BeforeAppend && !has_interfered.replace(true) {
+            scene.overwrite_key();
+        }
+    });
+
+    assert_eq!(reply.expect("the leader replies").results, [appended(":2")]);
+    assert_eq!(scene.commit_and_read_key().as_deref(), Some("2"));
+}
+
+/// The aborted run has an entry, and a reply with an entry but no result would be malformed.
+#[test]
+fn a_script_that_still_conflicts_when_the_time_is_up_gets_a_result() {
+    let scene = Scene { time_slice: Duration::ZERO, ..Scene::start() };
+
+    let reply = scene.forward_with(&[script(INCREMENT)], |_| scene.overwrite_key());
+
+    let conflicted = ScriptOutcome::Conflicted.into_result();
+    assert_eq!(reply.expect("the leader replies").results, [conflicted]);
+    assert_eq!(scene.commit_and_read_key().as_deref(), Some("1"));
+}
+
+#[test]
+fn when_the_time_is_up_only_the_scripts_after_the_first_are_deferred() {
+    let scene = Scene { time_slice: Duration::ZERO, ..Scene::start() };
+
+    let reply = scene.forward(&[script(INCREMENT), script(INCREMENT), set_request(b"other")]);
+
+    let deferred = ScriptOutcome::Deferred.into_result();
+    assert_eq!(reply.results, [appended(":1"), deferred, plain_result()]);
+    assert!(reply.read_index.is_some());
+    assert_eq!(scene.commit_and_read_key().as_deref(), Some("1"));
+}
+
+#[test]
+fn a_long_reply_is_delivered_and_defers_the_next_script() {
+    let scene = Scene::start();
+    let long_reply = "local text = 'x' for i = 1, 21 do text = text .. text end return text";
+
+    let reply = scene.forward(&[script(long_reply), script(INCREMENT), set_request(b"other")]);
+
+    assert!(reply.results[0].size_bytes() > 2 * FORWARD_BYTES_MAX);
+    assert_eq!(reply.results[1..], [ScriptOutcome::Deferred.into_result(), plain_result()]);
+    assert_eq!(scene.commit_and_read_key(), None);
+}
+
+/// The follower has told its client that the outcome is unknown. That client may have read through
+/// the new leader since, found nothing, and repeated its request.
+#[test]
+fn a_replaced_leader_neither_appends_nor_passes_on_a_script_or_a_write() {
+    let scene = Scene::start();
+    depose(&scene.leader);
+    let index_before = scene.last_index();
+
+    let reply = scene.forward(&[script(INCREMENT), set_request(b"k")]);
+
+    assert_eq!(reply.results, []);
+    assert_eq!(scene.last_index(), index_before);
+    assert!(!scene.leader.consensus.forwarder.queue().has_requests());
+}
+
+/// The reply would name the script's entry with the old term. The follower would see another entry
+/// committed at that index, and could tell its client that nothing was stored.
+#[test]
+fn a_script_is_not_appended_in_a_later_term_than_the_rest_of_its_message() {
+    let scene = Scene::start();
+
+    let reply = scene.forward_with(&[script(INCREMENT)], |moment| {
+        if moment == Moment::BeforeAppend {
+            depose(&scene.leader);
+            elect(&scene.leader, &mut scene.link.borrow_mut());
+        }
+    });
+
+    assert_eq!(reply.expect("the leader replies").results, [OpResult::Null]);
+}
+
+#[test]
+fn a_leader_that_begins_to_stop_during_a_run_does_not_append_the_script() {
+    let scene = Scene::start();
+
+    let reply =
+        scene.forward_with(&[script(INCREMENT)], |_| scene.leader.consensus.driver.mark_stopping());
+
+    assert_eq!(reply.expect("the leader replies").results, [OpResult::Null]);
+    assert_eq!(scene.commit_and_read_key(), None);
+}
+
+/// The new connection's handshake would hang here if the run held the old connection's lock.
+#[test]
+fn a_script_is_not_appended_if_its_connection_is_replaced_during_its_run() {
+    let scene = Scene::start();
+
+    let reply = scene.forward_with(&[script(INCREMENT)], |moment| {
+        if moment == Moment::BeforeAppend {
+            connection_from(&hello_from(FOLLOWER_ID), scene.leader.consensus.peer_handler.clone());
+        }
+    });
+
+    reply.expect_err("the connection is fenced");
+    assert_eq!(scene.commit_and_read_key(), None);
+}
+
+/// A transfer puts versions into the store that are ahead of the log, which no leader may see.
+#[test]
+fn a_script_reads_nothing_once_its_leader_receives_a_state_transfer() {
+    let scene = Scene::start();
+
+    let reply = scene.forward_with(&[script(READ)], |moment| {
+        if moment == Moment::BeforeRun {
+            depose(&scene.leader);
+            let term = scene.leader.consensus.driver.inspect_replica(|replica| replica.term());
+            let entries = [put_entry(100, term, "k", "1")];
+            scene.leader.receive_records(term, &entries).expect("accepted");
+        }
+    });
+
+    assert_eq!(reply.expect("the node replies").results, [OpResult::Null]);
+}
+
+#[test]
+fn a_script_that_finds_an_expired_value_deletes_it() {
+    let scene = Scene::start();
+    let version = Version::from_raft(1, 0, 1);
+    let expired = Record { version, key: b"k", value: Some(b"v"), expiry_ms: Some(1) };
+    scene.node.store.apply_record(&expired);
+
+    let reply = scene.forward(&[script(READ)]);
+
+    assert_eq!(reply.results, [appended("$-1")]);
+    assert_eq!(scene.commit_and_read_key(), None);
+}
+
+/// The follower has admitted the writes of its own run, which may have been much smaller.
+#[test]
+fn a_script_whose_writes_exceed_the_leaders_memory_is_declined() {
+    let scene = Scene::start();
+    let source = format!("redis.call('SETRANGE', 'k', {MEMORY_BYTES_MAX}, 'x')");
+
+    let reply = scene.forward(&[script(&source)]);
+
+    assert_eq!(reply.results, [OpResult::Null]);
+    assert_eq!(scene.commit_and_read_key(), None);
+}
+
+/// A follower of version 0.10 runs a script again if its reply is the server's promise.
+#[test]
+fn a_script_cannot_promise_that_nothing_was_stored() {
+    let scene = Scene::start();
+
+    let reply = scene.forward(&[script("return {err = 'CLUSTERDOWN no (not stored)'}")]);
+
+    assert_eq!(reply.results, [appended("-CLUSTERDOWN no (not stored), according to the script")]);
+}
