@@ -7,7 +7,7 @@ use super::clients::{TestClient, serve_clients};
 use super::links::{FOLLOWER_TERM, TestLink, depose, follower_of_node_2};
 use super::reads::confirm;
 use super::*;
-use crate::consensus::clients::forward_script::{ScriptCall, ScriptOutcome};
+use crate::consensus::clients::forward_script::{self, ScriptCall, ScriptOutcome};
 use crate::consensus::state_machine::request::Proposal;
 use crate::node::Node;
 use crate::peers::messages::raft_messages::AppendedRange;
@@ -99,17 +99,19 @@ fn encode(request: &str) -> Vec<u8> {
     encode_request(&args)
 }
 
-fn script_message() -> PeerRequest {
-    let call = ScriptCall {
+fn script_call() -> ScriptCall<'static> {
+    ScriptCall {
         source: SCRIPT.as_bytes(),
         keys: Vec::new(),
         arguments: Vec::new(),
         database: 0,
         format: ReplyFormat::Resp2,
-    };
+    }
+}
 
+fn script_message() -> PeerRequest {
     let mut proposal = Proposal::default();
-    proposal.push(&call.to_request());
+    proposal.push(&script_call().to_request());
     PeerRequest::Forward { wants_read: false, proposals: proposal.bytes().to_vec() }
 }
 
@@ -180,6 +182,30 @@ fn a_script_that_was_deferred_or_has_conflicted_is_forwarded_again() {
     scene.commit(SCRIPT_INDEX, "10");
 
     assert_eq!(scene.read_replies(), [":10"]);
+}
+
+#[test]
+fn a_run_on_the_leader_may_outlast_the_request_timeout() {
+    const REQUEST_TIMEOUT: Duration = Duration::from_millis(10);
+
+    let mut configuration = configuration(FsyncPolicy::Always);
+    configuration.raft.request_timeout = REQUEST_TIMEOUT;
+    let mut follower = TestNode::recover(&ModelDisk::default(), &configuration, INCARNATION)
+        .expect("the node starts");
+    let handler = follower.consensus.peer_handler.clone();
+    follower.connections.insert(LEADER_ID, connection_from(&hello_from(LEADER_ID), handler));
+    let request = append_request(FOLLOWER_TERM, LOG_START, 1, &[first_entry(FOLLOWER_TERM)]);
+    follower.append(&request).expect("accepted");
+    let mut link = TestLink::connect(&follower, LEADER_ID);
+
+    let client = TestClient::spawn(&follower, |consensus| {
+        forward_script::forward(&script_call(), &mut consensus.new_batch())
+    });
+    link.receive();
+    thread::sleep(10 * REQUEST_TIMEOUT);
+    link.report_result(SCRIPT_INDEX, appended(":10").into_result());
+
+    assert_eq!(client.result().expect("the follower has waited"), appended(":10"));
 }
 
 /// This is all that a leader of an older version does.
