@@ -603,7 +603,7 @@ fn parse_port(text: &str) -> io::Result<u16> {
 }
 
 fn cannot_listen(port: u16, error: io::Error) -> io::Error {
-    let advice = "Stop the program that uses it, or choose another port.";
+    let advice = "Is an earlier node still running? Stop it with Ctrl-C (after Ctrl-Z, fg first).";
     io::Error::other(format!("cannot listen on port {port}: {error}. {advice}"))
 }
 

@@ -1033,7 +1033,7 @@ fn parse_peers(peers: &[String]) -> io::Result<Vec<String>> {
 }
 
 fn cannot_listen(port: u16, error: io::Error) -> io::Error {
-    let advice = "Stop the program that uses it, or choose another port.";
+    let advice = "Is an earlier node still running? Stop it with Ctrl-C (after Ctrl-Z, fg first).";
     io::Error::other(format!("cannot listen on port {port}: {error}. {advice}"))
 }
 

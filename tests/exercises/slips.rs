@@ -15,7 +15,7 @@ fn assert_fails(command: &mut Command, message: &str) {
 fn assert_explains_ports_and_peers(program: &str) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let busy_port = listener.local_addr().unwrap().port().to_string();
-    let message = format!("cannot listen on port {busy_port}: …, or choose another port.\n");
+    let message = format!("cannot listen on port {busy_port}: … an earlier node …\n");
     assert_fails(with_timeout(program).arg(busy_port), &message);
 
     let port = free_port().to_string();
