@@ -347,6 +347,8 @@ mod tests {
         let mut pages = Vec::new();
         loop {
             let page = node.list(options, &mut state).unwrap();
+            assert!(page.next == 0 || page.next > options.cursor, "the scan is stuck");
+
             options.cursor = page.next;
             pages.push(page);
             if options.cursor == 0 {
