@@ -269,7 +269,8 @@ fn start_raft_without_seed(options: &[&str]) -> Vec<Node> {
 fn start_raft_half_copied() -> Vec<Node> {
     const BYTES_PER_SECOND: u64 = 20_000;
 
-    let mut leader = Node::raft().with(&[FAST_ELECTIONS]).start();
+    // On a busy machine, the large write can take longer than the usual timeout.
+    let mut leader = Node::raft().with(&[FAST_ELECTIONS, "--request-timeout=60"]).start();
     wait_until_ready(&leader);
     assert_ok(&leader, "SET small v");
     leader.connect().set("large", "v".repeat(2 * MIB));
