@@ -31,7 +31,7 @@ use crate::consensus::state_machine::request::{
     AtomicRequest, FORWARD_BYTES_MAX, decode_proposals,
 };
 use crate::peers::link::inbound::InboundPeer;
-use crate::peers::messages::raft_messages::ForwardReply;
+use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 use crate::store::KeyValueStore;
 use crate::store::version::{Version, cluster_time_ms};
 
@@ -96,7 +96,7 @@ impl ScriptRunner<'_> {
         while result_bytes <= FORWARD_BYTES_MAX
             && let Some((position, call)) = waiting.pop_front()
         {
-            let outcome = self.run_once(&call, reply)?;
+            let outcome = self.run_and_append(&call, reply)?;
             if outcome == ScriptOutcome::Conflicted {
                 waiting.push_back((position, call));
             }
@@ -112,7 +112,7 @@ impl ScriptRunner<'_> {
     }
 
     /// Runs a script, appends its transaction, and extends the entries of `reply` to that entry.
-    fn run_once(&self, call: &ScriptCall, reply: &mut ForwardReply) -> Result<ScriptOutcome> {
+    fn run_and_append(&self, call: &ScriptCall, reply: &mut ForwardReply) -> Result<ScriptOutcome> {
         let mut reads = ScriptReads::new(self.driver, self.store, reply.term);
         let Some(result) = (self.interpreter)(call, &mut reads) else {
             return Ok(ScriptOutcome::Declined);
@@ -129,9 +129,8 @@ impl ScriptRunner<'_> {
         let Some(proposed) = proposed else {
             return Ok(ScriptOutcome::Declined);
         };
-        if let Some(range) = &mut reply.appended {
-            range.last_index = proposed.entry.index;
-        }
+        let first_index = reply.appended.map_or(proposed.entry.index, |range| range.first_index);
+        reply.appended = Some(AppendedRange { first_index, last_index: proposed.entry.index });
 
         match proposed.result {
             OpResult::List(_) => Ok(ScriptOutcome::Appended(result.reply)),

@@ -10,7 +10,7 @@ use super::*;
 use crate::consensus::clients::forward_script::{self, ScriptCall, ScriptOutcome};
 use crate::consensus::state_machine::request::Proposal;
 use crate::node::Node;
-use crate::peers::messages::raft_messages::AppendedRange;
+use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 use crate::protocol::resp::client::encode_request;
 use crate::server::connection::serve_connection;
 use crate::server::session::ClientSession;
@@ -237,6 +237,19 @@ fn a_stopping_node_gives_up_a_script_that_has_changed_nothing() {
         assert!(replies[0].starts_with("-CLUSTERDOWN"), "{replies:?}");
         assert!(replies[0].ends_with("(not stored)"), "{replies:?}");
     }
+}
+
+/// The batch has an entry for the aborted transaction, but that is no reason for doubt.
+#[test]
+fn a_script_that_no_leader_has_accepted_is_not_in_doubt() {
+    let mut scene = Scene::with_forwarded_script(&[]);
+    scene.follower.consensus.driver.mark_stopping();
+
+    let not_accepted = ForwardReply { term: FOLLOWER_TERM, ..ForwardReply::default() };
+    scene.link.reply(PeerReply::Forward(not_accepted));
+
+    let replies = scene.read_replies();
+    assert!(replies[0].ends_with("(not stored)"), "{replies:?}");
 }
 
 #[test]

@@ -129,9 +129,15 @@ fn a_new_follower_renames_through_an_old_leader() {
 #[test]
 #[ignore = "builds the released version, and the oldest supported one"]
 fn scripts_on_a_busy_key_count_exactly_under_a_leader_of_either_version() {
-    for old in [previous_release(), oldest_release()].into_iter().flatten() {
-        check_scripts_on_a_busy_key(old, binary());
-        check_scripts_on_a_busy_key(binary(), old);
+    let Some(previous) = previous_release() else { return };
+    let Some(oldest) = oldest_release() else { return };
+    let new = binary();
+
+    assert_eq!(count_starved_scripts(new, previous), 0);
+
+    // In these clusters, no script runs on the leader, so some may starve.
+    for (leader, follower) in [(previous, new), (oldest, new), (new, oldest)] {
+        count_starved_scripts(leader, follower);
     }
 }
 
@@ -238,9 +244,9 @@ fn start_raft_nodes(programs: [&Path; 3]) -> RaftCluster {
     RaftCluster::from_nodes(nodes)
 }
 
-/// Has several clients of a follower increment one key with a script. A script may starve, but the
-/// key must count exactly those that succeed.
-fn check_scripts_on_a_busy_key(leaders_program: &Path, followers_program: &Path) {
+/// Has several clients of a follower increment one key with a script. Checks that the key counts
+/// exactly the scripts that succeed, and returns how many have failed.
+fn count_starved_scripts(leaders_program: &Path, followers_program: &Path) -> usize {
     const CLIENTS: usize = 4;
     const SCRIPTS_PER_CLIENT: usize = 25;
     const INCREMENT: &str = r#"EVAL 'return redis.call("INCR", KEYS[1])' 1 hits"#;
@@ -269,6 +275,7 @@ fn check_scripts_on_a_busy_key(leaders_program: &Path, followers_program: &Path)
     // The operations that carry a forwarded script must not have been executed.
     cluster[0].connect().check(&format!("GET hits; DBSIZE -> '{}'; :1", counts.len()));
     assert_eq!(replication_number(&cluster[1], "links_broken"), 0);
+    CLIENTS * SCRIPTS_PER_CLIENT - counts.len()
 }
 
 /// Stops a node, starts `program` on its data directory, and waits until all links are live.

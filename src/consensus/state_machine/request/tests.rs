@@ -118,7 +118,6 @@ fn a_flush_is_encoded_as_a_delete_of_the_empty_key() {
     assert_eq!(decode_proposals(&golden).expect("the proposal is valid"), [requests]);
 }
 
-/// A round trip cannot notice a changed code, but a node of another release would.
 /// A leader of version 0.5 takes this marker for a watched key that is unchanged. The marker of a
 /// script has its golden bytes in `clients::forward_script`.
 #[test]
@@ -138,6 +137,7 @@ fn the_marker_of_a_flushdb_encodes_to_its_golden_bytes() {
     assert_eq!(encode(&[request]), golden);
 }
 
+/// A round trip cannot notice a changed code, but a node of another release would.
 #[test]
 fn each_action_encodes_to_its_golden_codes() {
     let mut codes = Vec::new();
