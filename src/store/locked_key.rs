@@ -154,5 +154,6 @@ impl<S: DerefMut<Target = Shard>> Drop for WriteGuard<'_, S> {
         if let Some(old) = self.old.take() {
             self.shard.put(self.hash, old);
         }
+        self.shard.report_size();
     }
 }

@@ -122,6 +122,7 @@ impl LockedShards<'_> {
             if record.value.is_some() || keep_tombstones {
                 shard.put(hash, Entry::replacing(old, record));
             }
+            shard.report_size();
             shard.position = position;
         }
         position

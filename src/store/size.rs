@@ -1,7 +1,7 @@
 //! Counts of the keys and bytes in a shard, a database or the whole store.
 //!
-//! `INFO` and `--max-memory` need these totals often. Each shard updates its own counts with every
-//! write, so computing a total visits 1,024 shards but no entries.
+//! `INFO` needs these counts often. Each shard updates its own counts with every write, so adding
+//! them up visits 1,024 shards but no entries.
 
 use super::record::Entry;
 
@@ -62,9 +62,14 @@ impl Size {
         self.tombstone_bytes -= part.tombstone_bytes;
     }
 
+    /// Returns the part of `bytes` that values and their keys take.
+    pub(super) fn value_bytes(&self) -> u64 {
+        self.bytes - self.tombstone_bytes
+    }
+
     /// Returns the counts of the values alone.
     pub(super) fn without_tombstones(self) -> Size {
-        Size { tombstones: 0, bytes: self.bytes - self.tombstone_bytes, tombstone_bytes: 0, ..self }
+        Size { tombstones: 0, bytes: self.value_bytes(), tombstone_bytes: 0, ..self }
     }
 
     /// Returns the mean time to live of the values that have an expiry, or 0 if there are none.
