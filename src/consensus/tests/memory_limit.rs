@@ -4,32 +4,37 @@ use super::clients::{TestClient, assert_fails_with, serve_clients_with};
 use super::links::{commit_all, depose, elected_leader};
 use super::*;
 use crate::base::error::NOT_STORED;
-use crate::command::operation::{Mutation, Operation};
+use crate::command::operation::{Action, Expiry, ExpiryCondition, Mutation, Operation, ResultKind};
 use crate::node::{ConnectionState, Node};
 
 /// The memory has room for one such value, but not for two.
 const VALUE: [u8; 600] = [b'v'; 600];
 const MEMORY_BYTES_MAX: u64 = 1_000;
 
-/// Returns a node whose memory is full of the key `old`, and a connection that has just deleted
-/// `key`. That delete is not committed.
-fn fill_and_delete(leader: &TestNode, key: &[u8]) -> (Node, ConnectionState) {
+/// Returns a node whose memory is full of the key `old`, and a connection that has just executed
+/// `operation`, which is not committed.
+fn fill_and_execute(leader: &TestNode, operation: Operation) -> (Node, ConnectionState) {
     let mut configuration = leader.consensus.configuration.clone();
     configuration.memory_bytes_max = MEMORY_BYTES_MAX;
     let node = serve_clients_with(leader, configuration);
     apply_all(&[key_entry(1, 1, b"old", Some(&VALUE))], &node.store);
 
     let mut state = ConnectionState::default();
-    node.execute(&Operation::delete(key), &mut state).expect("a full node accepts deletes");
+    node.execute(&operation, &mut state).expect("a full node accepts the operation");
     (node, state)
+}
+
+/// Pipelines `operation` and a write for which there is no room yet.
+fn start_write_behind(leader: &TestNode, operation: Operation) -> TestClient<()> {
+    let (node, mut state) = fill_and_execute(leader, operation);
+    TestClient::spawn(leader, move |_| {
+        node.execute(&Operation::put(b"new", &VALUE), &mut state).map(drop)
+    })
 }
 
 /// Pipelines a delete of `key` and a write, and checks that the write waits.
 fn start_write_behind_delete(leader: &TestNode, key: &[u8]) -> TestClient<()> {
-    let (node, mut state) = fill_and_delete(leader, key);
-    let client = TestClient::spawn(leader, move |_| {
-        node.execute(&Operation::put(b"new", &VALUE), &mut state).map(drop)
-    });
+    let client = start_write_behind(leader, Operation::delete(key));
 
     assert!(client.is_held_back(), "the write has not waited for the delete");
     client
@@ -38,7 +43,7 @@ fn start_write_behind_delete(leader: &TestNode, key: &[u8]) -> TestClient<()> {
 #[test]
 fn a_write_can_use_the_room_of_a_delete_that_is_acknowledged_but_not_applied() {
     let (leader, mut link) = elected_leader(&ModelDisk::default());
-    let (node, mut state) = fill_and_delete(&leader, b"old");
+    let (node, mut state) = fill_and_execute(&leader, Operation::delete(b"old"));
     commit_all(&leader, &mut link);
     node.commit(&mut state).expect("the delete is committed");
 
@@ -75,4 +80,42 @@ fn a_write_fails_without_effect_if_the_delete_before_it_is_lost() {
     depose(&leader);
 
     assert_fails_with(client.result(), NOT_STORED);
+}
+
+/// Returns the operation of an `EXPIRE old`, or of one of its variants.
+fn set_expiry_of_old(expiry: Expiry) -> Operation<'static> {
+    let only = ExpiryCondition::default();
+    Operation { key: b"old", action: Action::SetExpiry { expiry, only, answer: ResultKind::Flag } }
+}
+
+/// A cache sends an `EXPIRE` after each `SET`. If each refusal waited, its pipeline would take one
+/// commit for each pair.
+#[test]
+fn a_refusal_does_not_wait_for_a_write_that_only_sets_an_expiry() {
+    for expiry in [Expiry::After(60_000), Expiry::At(1 << 46), Expiry::Never] {
+        let (leader, _link) = elected_leader(&ModelDisk::default());
+
+        let client = start_write_behind(&leader, set_expiry_of_old(expiry));
+
+        assert_fails_with(client.result(), "maxmemory");
+    }
+}
+
+#[test]
+fn a_write_can_use_the_room_of_any_write_that_frees_memory() {
+    let operations = [
+        set_expiry_of_old(Expiry::After(0)),
+        set_expiry_of_old(Expiry::At(1)),
+        Operation::put(b"old", b"shorter"),
+    ];
+
+    for operation in operations {
+        let (leader, mut link) = elected_leader(&ModelDisk::default());
+        let client = start_write_behind(&leader, operation);
+        assert!(client.is_held_back(), "the write has not waited for {operation:?}");
+
+        commit_all(&leader, &mut link);
+
+        client.result().expect("the earlier write has made room");
+    }
 }
