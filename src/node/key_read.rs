@@ -25,6 +25,8 @@ pub(crate) enum KeyRead<'a> {
     Stored(ReadGuard<'a>),
     /// A copy of a write that is in a Raft leader's log but not in its store; `None` for a delete.
     Unapplied(Option<Entry>),
+    /// A value that has expired, but that a Raft leader has yet to delete.
+    Expired,
 }
 
 impl KeyRead<'_> {
@@ -46,6 +48,7 @@ impl KeyRead<'_> {
         match self {
             KeyRead::UnlessExpired(locked) | KeyRead::Stored(locked) => locked.entry(),
             KeyRead::Unapplied(entry) => entry.as_ref(),
+            KeyRead::Expired => None,
         }
     }
 
