@@ -16,6 +16,7 @@
 use std::ops::Range;
 
 use crate::store::KeyValueStore;
+use crate::store::expiry::Pace;
 
 /// The number of keys at which a commit aims. This limits the time that it takes to apply.
 pub(super) const COMMIT_KEYS_TARGET: usize = 1_000;
@@ -23,16 +24,22 @@ pub(super) const COMMIT_KEYS_TARGET: usize = 1_000;
 /// The same for the total length of the keys. This limits the time for which it occupies a link.
 pub(super) const COMMIT_BYTES_TARGET: usize = 256 * 1024;
 
-/// Takes one or more shards from the front of `shards`, and returns their expired keys.
+/// Takes one or more shards from the front of `shards`, and returns the expired keys of those whose
+/// search is due.
 pub(super) fn collect_keys(
     store: &KeyValueStore,
     shards: &mut Range<usize>,
     now_ms: u64,
+    pace: Pace,
 ) -> Vec<Box<[u8]>> {
     let mut keys = Vec::new();
     let mut bytes = 0;
 
     for shard in shards {
+        if !store.is_search_due(shard, now_ms, pace) {
+            continue;
+        }
+
         let in_shard = store.expired(shard, now_ms);
         let shard_keys = in_shard.len();
         let shard_bytes: usize = in_shard.iter().map(|key| key.len()).sum();

@@ -9,6 +9,7 @@ use crate::consensus::expiry::{COMMIT_BYTES_TARGET, COMMIT_KEYS_TARGET};
 use crate::consensus::replicator::RaftReplicator;
 use crate::node::mode::Replicator;
 use crate::store::digest::{key_hash, shard_of};
+use crate::store::expiry::Pace;
 
 const LONG_AGO_MS: u64 = 1;
 const FAR_FUTURE_MS: u64 = 1 << 46;
@@ -34,7 +35,7 @@ fn start_step(member: &TestNode, mut shards: Range<usize>) -> TestClient<Range<u
     let replicator = RaftReplicator { consensus: Arc::clone(&member.consensus) };
 
     TestClient::spawn(member, move |_| {
-        replicator.delete_expired(&node, &mut shards);
+        replicator.delete_expired(&node, &mut shards, Pace::Economical);
         Ok(shards)
     })
 }
@@ -115,7 +116,7 @@ fn a_follower_ends_the_pass_without_asking_the_leader() {
 
     let replicator = RaftReplicator { consensus: Arc::clone(&follower.consensus) };
     let mut shards = 0..SHARDS;
-    replicator.expire(&serve_clients(&follower), &mut shards);
+    replicator.expire(&serve_clients(&follower), &mut shards, Pace::Economical);
 
     assert!(shards.is_empty());
     assert_eq!(link.try_receive(), None);
