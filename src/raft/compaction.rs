@@ -7,8 +7,8 @@
 //! - On disk, a *snapshot* of the state machine replaces the older files of the write-ahead log.
 //!   The caller writes it, between [`Replica::begin_snapshot`] and
 //!   [`Replica::handle_snapshot_written`].
-//! - In memory, `Replica::compact_log` drops the oldest entries once the log exceeds
-//!   [`RETAINED_LOG_BYTES`]. It drops only entries that are both applied and durable.
+//! - In memory, `Replica::compact_log` drops the oldest entries once the log exceeds its budget,
+//!   normally [`RETAINED_LOG_BYTES`]. It drops only entries that are both applied and durable.
 //!
 //! A follower that needs an entry that the leader has dropped gets a
 //! [state transfer](super::state_transfer) instead. It then saves that state in a snapshot too.
@@ -23,10 +23,11 @@ use super::state_transfer::TransferPhase;
 use crate::base::types::Index;
 
 /// Applied entries stay in memory until the log reaches this size, so that a follower that was
-/// briefly away needs no state transfer.
+/// briefly away needs no state transfer. A node with little memory sets a smaller budget.
 pub const RETAINED_LOG_BYTES: usize = 64 * 1024 * 1024;
-/// The higher limit that applies to entries that a responsive follower still needs.
-const RETAINED_LOG_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The budget is this many times larger for entries that a responsive follower still needs.
+pub(crate) const CATCH_UP_FACTOR: usize = 4;
 
 /// Describes a copy of the state machine. It includes all entries up to `base`. It may also include
 /// effects of later committed entries, but only if applying an entry twice is harmless.
@@ -100,6 +101,11 @@ impl Replica {
         Some(index)
     }
 
+    /// Replaces [`RETAINED_LOG_BYTES`] as the budget of the log in memory.
+    pub(crate) fn set_retained_log_bytes(&mut self, bytes: usize) {
+        self.retained_log_bytes = bytes;
+    }
+
     /// Discards old entries from memory, if the log has grown too large.
     pub(super) fn compact_log(&mut self) {
         // A node can apply an entry before its own disk has it, if other nodes form the majority.
@@ -117,7 +123,7 @@ impl Replica {
             }
         }
 
-        self.log.compact(replicated_index, RETAINED_LOG_BYTES);
-        self.log.compact(compactable_index, RETAINED_LOG_BYTES_MAX);
+        self.log.compact(replicated_index, self.retained_log_bytes);
+        self.log.compact(compactable_index, self.retained_log_bytes * CATCH_UP_FACTOR);
     }
 }

@@ -12,6 +12,10 @@ use crate::base::types::{Index, Term};
 /// What an entry takes besides its payload: its index, its term, and its payload's kind and size.
 pub const ENTRY_HEADER_BYTES: usize = 21;
 
+/// What an entry takes in memory beyond its encoded size: its `Arc`, its slot in the log, and the
+/// allocator's headers and padding. For an `INCR`, that is more than the encoded size itself.
+const MEMORY_OVERHEAD_BYTES: usize = 80;
+
 /// An entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -35,8 +39,8 @@ pub enum Payload {
 }
 
 impl Entry {
-    /// Returns the size of the entry on disk and on the wire, in bytes. The limits for a batch and
-    /// for the log in memory refer to this size.
+    /// Returns the size of the entry on disk and on the wire, in bytes. The limit for a batch
+    /// refers to this size.
     pub fn encoded_len(&self) -> usize {
         let payload_len = match &self.payload {
             Payload::Noop => 0,
@@ -44,5 +48,10 @@ impl Entry {
             Payload::Membership(members) => members.encode().len(),
         };
         ENTRY_HEADER_BYTES + payload_len
+    }
+
+    /// Returns about how many bytes the entry takes in memory. The log's budget counts these.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.encoded_len() + MEMORY_OVERHEAD_BYTES
     }
 }

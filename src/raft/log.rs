@@ -48,7 +48,7 @@ pub struct RaftLog {
     /// compacted, its index and term are 0.
     pub last_compacted: EntryId,
     entries: VecDeque<Arc<Entry>>,
-    /// The total encoded size of `entries`.
+    /// The memory that `entries` take.
     pub(crate) bytes: usize,
     /// Ordered both by index and by position.
     unstable: VecDeque<UnstableEntry>,
@@ -123,7 +123,7 @@ impl RaftLog {
         assert!(entry.index == last.index + 1, "log indexes must be consecutive");
         assert!(entry.term >= last.term, "terms must never decrease along the log");
 
-        self.bytes += entry.encoded_len();
+        self.bytes += entry.memory_bytes();
         self.entries.push_back(entry);
     }
 
@@ -134,7 +134,7 @@ impl RaftLog {
         while self.last().index >= index
             && let Some(entry) = self.entries.pop_back()
         {
-            self.bytes -= entry.encoded_len();
+            self.bytes -= entry.memory_bytes();
         }
         self.truncate_unstable(index);
     }
@@ -167,7 +167,7 @@ impl RaftLog {
             && self.first_index() <= up_to
             && let Some(entry) = self.entries.pop_front()
         {
-            self.bytes -= entry.encoded_len();
+            self.bytes -= entry.memory_bytes();
             self.last_compacted = EntryId::of(&entry);
         }
     }
