@@ -6,6 +6,7 @@ pub mod client;
 mod help;
 pub mod host_hints;
 pub mod logging;
+pub mod memory;
 pub mod server;
 mod server_name;
 

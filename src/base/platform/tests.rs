@@ -107,3 +107,23 @@ fn the_descriptor_limit_is_the_soft_limit() {
     let expected = (soft_limit != rlimit::INFINITY).then_some(soft_limit as usize);
     assert_eq!(open_files_max(), expected);
 }
+
+/// The pages at the ends of a buffer also hold other allocations, which must keep their contents.
+#[test]
+fn freeing_a_buffer_with_its_pages_leaves_its_neighbours_intact() {
+    for len in [0, 1, 4_095, 4_096, 4_097, 20_000, 70_000] {
+        let mut neighbours = Vec::new();
+        let mut buffers = Vec::new();
+        for _ in 0..16 {
+            neighbours.push(vec![7_u8; len]);
+            buffers.push(vec![7_u8; len]);
+        }
+
+        for buffer in buffers {
+            free_with_pages(buffer);
+        }
+
+        let expected = vec![7_u8; len];
+        assert!(neighbours.iter().all(|neighbour| *neighbour == expected), "{len} bytes");
+    }
+}

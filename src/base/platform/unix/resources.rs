@@ -1,6 +1,6 @@
 //! The memory, the file descriptors and the processor time that this process uses.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_void};
 use std::fs;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ struct TimeSpec {
 }
 
 const RLIMIT_NOFILE: c_int = if IS_LINUX { 7 } else { 8 };
+const MADV_DONTNEED: c_int = 4;
 
 /// The second value is that of macOS. The BSDs each have another one.
 const CLOCK_THREAD_CPUTIME_ID: c_int = if IS_LINUX { 3 } else { 16 };
@@ -36,6 +37,8 @@ const CLOCK_THREAD_CPUTIME_ID: c_int = if IS_LINUX { 3 } else { 16 };
 unsafe extern "C" {
     fn getrlimit(resource: c_int, limit: *mut ResourceLimit) -> c_int;
     fn clock_gettime(clock: c_int, time: *mut TimeSpec) -> c_int;
+    safe fn getpagesize() -> c_int;
+    fn madvise(start: *mut c_void, len: usize, advice: c_int) -> c_int;
 }
 
 /// Returns for how long the calling thread has run on a processor, or `None` if that is unknown.
@@ -49,6 +52,23 @@ pub fn thread_processor_time() -> Option<Duration> {
     check_status(unsafe { clock_gettime(CLOCK_THREAD_CPUTIME_ID, &mut time) }).ok()?;
 
     Some(Duration::new(time.seconds.try_into().ok()?, time.nanoseconds.try_into().ok()?))
+}
+
+/// Frees `buffer`, and returns its pages to the operating system. After a plain `drop`, the
+/// allocator may keep them resident for later allocations.
+pub fn free_with_pages(mut buffer: Vec<u8>) {
+    // The partial pages at both ends are shared with other allocations, so leave them out.
+    let page_bytes = getpagesize() as usize;
+    let start = buffer.as_mut_ptr();
+    let offset = start.addr().next_multiple_of(page_bytes) - start.addr();
+    let pages = buffer.capacity().saturating_sub(offset) / page_bytes;
+    if pages == 0 {
+        return;
+    }
+
+    // SAFETY: The pages lie within the buffer. They lose their contents, but nothing reads those
+    // again. If the call fails, they only stay resident.
+    unsafe { madvise(start.add(offset).cast(), pages * page_bytes, MADV_DONTNEED) };
 }
 
 /// Returns the limit on open file descriptors (`ulimit -n`), or `None` if there is none.

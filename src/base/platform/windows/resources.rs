@@ -48,6 +48,11 @@ pub fn thread_processor_time() -> Option<Duration> {
     Some(Duration::from_nanos((kernel + user) * NANOSECONDS_PER_UNIT))
 }
 
+/// Only frees `buffer`. The heap decides by itself when to return pages.
+pub fn free_with_pages(buffer: Vec<u8>) {
+    drop(buffer);
+}
+
 /// Returns `None`. A process may have millions of handles, so it runs out of threads first.
 pub fn open_files_max() -> Option<usize> {
     None

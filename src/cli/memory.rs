@@ -1,0 +1,24 @@
+//! Keeps the memory of the process close to the size of its data.
+//!
+//! By default, glibc gives each thread an *arena*, a heap of its own, and frees a value into the
+//! arena that it came from. Connection A writes 200 MiB, and connection B overwrites them. B cannot
+//! use the space that A's values leave, so the process now takes 400 MiB, and more with each
+//! further connection. So the program makes all threads share one arena.
+//!
+//! # What is left out
+//!
+//! The program does not call `malloc_trim` to return free memory after deletes. That call holds the
+//! arena's lock while it visits every gap in the heap. With 2 GB of data, it can stop a Raft leader
+//! for long enough to cause an election.
+
+use std::env;
+
+use kvstore::platform;
+
+/// Lets each thread reuse the memory that the others free, unless the operator has chosen a number
+/// of arenas. Call this before a second thread starts.
+pub fn configure_allocator() {
+    if env::var_os("MALLOC_ARENA_MAX").is_none() {
+        platform::use_one_arena();
+    }
+}
