@@ -238,6 +238,16 @@ impl ReadBuffer {
         &self.bytes[self.start..self.end]
     }
 
+    /// The memory that the buffer takes, in bytes.
+    pub(super) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Gives up the buffer's allocation.
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
     /// Discards the first `len` unread bytes. Panics if there are fewer.
     pub fn consume(&mut self, len: usize) {
         self.start += len;

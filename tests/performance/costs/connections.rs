@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::common::{
     RawConnection, Server, encode_pipeline, have_open_files, measure_with_retries, median, require,
-    resident_bytes, signal, skip, test_cases,
+    resident_bytes, signal, skip, test_cases, wait_until,
 };
 
 /// For the files and sockets of this process, apart from the connections that a test counts.
 const SPARE_DESCRIPTORS: usize = 200;
+
+/// The memory of an idle connection. Without optimization, a thread uses more of its stack.
+const BYTES_PER_CONNECTION_MAX: u64 = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
 
 test_cases! {
     a_thousand_idle_connections_are_held_while_others_are_served => check_idle_connections(1_000);
@@ -49,12 +52,37 @@ fn a_burst_of_connections_waits_in_the_listen_backlog() {
     }
 }
 
+/// In an application's pool, each connection carries a large value sooner or later.
+#[test]
+fn an_idle_connection_frees_the_buffers_of_a_large_value() {
+    const POOL_SIZE: u64 = 100;
+    // A freed buffer leaves the two pages that it shares with its neighbours.
+    const SHARED_PAGES_BYTES: u64 = 16 * 1024;
+
+    let server = Server::start(&[]);
+    let value = vec![b'v'; 100_000];
+    let mut first = server.connect();
+    first.set("page", &value);
+    first.expect_value("page", &value);
+    let bytes_before = resident_bytes(server.pid());
+
+    let mut pool: Vec<RawConnection> = (0..POOL_SIZE).map(|_| server.connect()).collect();
+    for connection in &mut pool {
+        connection.set("page", &value);
+        connection.expect_value("page", &value);
+    }
+
+    let bytes_max = bytes_before + POOL_SIZE * (BYTES_PER_CONNECTION_MAX + SHARED_PAGES_BYTES);
+    wait_until("the buffers are freed", || resident_bytes(server.pid()) < bytes_max);
+    for connection in &mut pool {
+        connection.expect_value("page", &value);
+    }
+}
+
 /// Checks that a server keeps `count` idle connections open, that each needs little memory, and
 /// that other clients are nearly as fast as without them. Each connection has its own thread, so a
 /// large buffer or a busy wait would be multiplied by `count`.
 fn check_idle_connections(count: usize) {
-    // Without optimization, a thread uses more of its stack.
-    const BYTES_PER_CONNECTION_MAX: u64 = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
     // No slowdown is expected. The margin is for noise in the measurement.
     const RELATIVE_THROUGHPUT_MIN: f64 = 0.7;
     const SPARE_CONNECTIONS: usize = 10;

@@ -1,0 +1,55 @@
+//! Frees the buffers of a connection that has become idle.
+//!
+//! An application has a pool of 200 connections, and each of them has once carried a value of
+//! 100 kB. If they kept their buffers, the pool would take 50 MB while doing nothing. But a busy
+//! connection should keep them, because growing them again takes time. So a connection with large
+//! buffers waits for its next request in two steps, and frees them after the first.
+
+use std::io::{self, ErrorKind};
+use std::mem;
+use std::time::Duration;
+
+use super::Connection;
+use crate::base::platform::free_with_pages;
+use crate::protocol::{line, resp};
+
+/// How long a connection keeps large buffers without receiving a request.
+const BUFFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The two buffers count as large if together they exceed this size.
+const IDLE_BUFFER_BYTES_MAX: usize = 4 * 1024;
+
+impl Connection<'_> {
+    /// Whether the connection is between two requests, and has buffers that are worth freeing.
+    #[inline]
+    pub(super) fn has_large_unused_buffers(&self) -> bool {
+        let buffer_bytes = self.input.capacity() + self.output.capacity();
+        let are_unused = self.input.unread().is_empty() && self.output.is_empty();
+        buffer_bytes > IDLE_BUFFER_BYTES_MAX && are_unused
+    }
+
+    /// Like [`Self::read_within`], but frees the buffers if nothing arrives for a while.
+    pub(super) fn read_or_free_buffers(&mut self, timeout: Option<Duration>) -> io::Result<usize> {
+        if timeout.is_some_and(|timeout| timeout <= BUFFER_TIMEOUT) {
+            return self.read_within(timeout);
+        }
+
+        match self.read_within(Some(BUFFER_TIMEOUT)) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            result => return result,
+        }
+
+        self.free_buffers();
+        self.read_within(timeout.map(|timeout| timeout - BUFFER_TIMEOUT))
+    }
+
+    #[cold]
+    fn free_buffers(&mut self) {
+        free_with_pages(mem::take(&mut self.input).into_bytes());
+        free_with_pages(mem::take(&mut self.output));
+
+        // A parser keeps the position of each argument of its last request.
+        self.resp_parser = resp::Parser::default();
+        self.line_parser = line::Parser::default();
+    }
+}
