@@ -134,6 +134,7 @@ impl Entry {
     }
 
     /// Like [`Entry::expiry_ms`], but returns `None` for a tombstone. The time may be in the past.
+    #[inline]
     pub fn live_expiry_ms(&self) -> Option<u64> {
         if self.is_tombstone() { None } else { self.expiry_ms() }
     }
