@@ -177,14 +177,23 @@ pub fn count_descriptors(pid: u32) -> usize {
 
 /// Returns the resident set size of a process.
 pub fn resident_bytes(pid: u32) -> u64 {
+    read_memory_field(pid, "VmRSS:")
+}
+
+/// Returns the largest resident set size that a process has had.
+pub fn peak_resident_bytes(pid: u32) -> u64 {
+    read_memory_field(pid, "VmHWM:")
+}
+
+fn read_memory_field(pid: u32, label: &str) -> u64 {
     if !have_proc("memory use") {
         return 0;
     }
 
     // The line looks like `VmRSS:     5120 kB`.
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("read the status");
-    let value = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("find VmRSS");
-    let kibibytes: u64 = value.trim().trim_end_matches(" kB").parse().expect("VmRSS is a number");
+    let value = status.lines().find_map(|line| line.strip_prefix(label)).expect("find the field");
+    let kibibytes: u64 = value.trim().trim_end_matches(" kB").parse().expect("it is a number");
     kibibytes * 1_024
 }
 

@@ -5,6 +5,7 @@
 //!   `system_calls.rs`.
 //! - Idle connections need little memory and do not slow other clients down, and a burst of new
 //!   connections is not turned away: `connections.rs`.
+//! - A full node stays within the manual's rule for sizing a machine: `sizing.rs`.
 //!
 //! These tests are a separate binary, so that other tests do not disturb their measurements.
 
@@ -12,4 +13,5 @@ mod allocations;
 #[path = "../../common/mod.rs"]
 mod common;
 mod connections;
+mod sizing;
 mod system_calls;

@@ -1,0 +1,184 @@
+//! Real servers stay within the rule of "Sizing a machine" in `src/book/manual/limits.md`.
+//!
+//! Each test fills a cluster until it refuses writes, and deletes a tenth of the keys. Connections
+//! then take turns to rewrite the rest with values of other lengths, which is hard on an allocator.
+//! At the end, no node may ever have had more resident memory than the rule allows.
+//!
+//! Without optimization, these tests take minutes, so run them with `--profile checks`. Add
+//! `-- --nocapture` to see the figures.
+
+use std::ops::Range;
+
+use kvstore::client::encode_request;
+use kvstore::random::Random;
+
+use crate::common::{
+    MIB, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, lock_measurements, peak_resident_bytes,
+    start_linked, test_cases, wait_for_reply,
+};
+
+/// How many connections rewrite the data, one after another. They all stay open.
+const CONNECTIONS: usize = 6;
+
+/// About how many bytes a connection sends before it reads the replies.
+const PIPELINE_BYTES: usize = 64 * 1024;
+
+/// What a request has besides its value, roughly.
+const REQUEST_OVERHEAD_BYTES: usize = 40;
+
+/// The data of one test.
+struct Workload {
+    memory_mib: usize,
+    value_bytes: Range<usize>,
+}
+
+/// The limit is lower here, because even so there are 400,000 keys.
+const TINY: Workload = Workload { memory_mib: 16, value_bytes: 1..16 };
+const ORDINARY: Workload = Workload { memory_mib: 48, value_bytes: 200..4_000 };
+const LARGE: Workload = Workload { memory_mib: 48, value_bytes: 100_000..1_000_000 };
+
+test_cases! {
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    tiny_values_fit_in_eventual_mode => check_eventual_mode(&TINY);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    ordinary_values_fit_in_eventual_mode => check_eventual_mode(&ORDINARY);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    large_values_fit_in_eventual_mode => check_eventual_mode(&LARGE);
+
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    tiny_values_fit_in_raft_mode => check_raft_mode(&TINY);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    ordinary_values_fit_in_raft_mode => check_raft_mode(&ORDINARY);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    large_values_fit_in_raft_mode => check_raft_mode(&LARGE);
+}
+
+fn check_eventual_mode(workload: &Workload) {
+    let _alone = lock_measurements();
+    let limit = workload.memory_option();
+    let nodes = start_linked([Node::disk().with(&[&limit]), Node::disk().with(&[&limit])]);
+
+    let keys = workload.run(&nodes[0]);
+
+    let log_bytes = 0;
+    assert_within_rule(&nodes, keys, workload.allowed_bytes(keys, log_bytes));
+}
+
+fn check_raft_mode(workload: &Workload) {
+    let _alone = lock_measurements();
+    // An election would fail some writes, and a busy machine can cause one.
+    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+    let limit = workload.memory_option();
+    let cluster = RaftCluster::start_together(2, &[&limit, &timeout, "--request-timeout=60"]);
+
+    let keys = workload.run(&cluster[cluster.leader()]);
+
+    let log_bytes = workload.memory_mib.clamp(32, 256) * MIB;
+    assert_within_rule(&cluster.nodes, keys, workload.allowed_bytes(keys, log_bytes));
+}
+
+/// Waits until each node has the data, and checks the most memory that it has used.
+fn assert_within_rule(nodes: &[Node], keys: usize, allowed_bytes: usize) {
+    for node in nodes {
+        wait_for_reply(node, "DBSIZE", keys - count_deleted(keys));
+
+        let peak_bytes = peak_resident_bytes(node.pid()) as usize;
+        let figures = format!("{} MiB of {} MiB", peak_bytes / MIB, allowed_bytes / MIB);
+        println!("{:?} with {keys} keys: {figures}", node.options);
+        assert!(peak_bytes <= allowed_bytes, "the node has used {figures}");
+    }
+}
+
+/// Returns how many keys a workload deletes, to make room for values that grow.
+fn count_deleted(keys: usize) -> usize {
+    keys / 10
+}
+
+impl Workload {
+    fn memory_option(&self) -> String {
+        format!("--max-memory={}MiB", self.memory_mib)
+    }
+
+    /// The manual's rule. The deleted keys still count as keys, which covers their tombstones.
+    fn allowed_bytes(&self, keys: usize, log_bytes: usize) -> usize {
+        // One client is busy at a time. The peer counts as two connections.
+        const BUSY_CONNECTIONS: usize = 3;
+
+        let program = 32 * MIB;
+        let data = self.memory_mib * MIB * 5 / 4;
+        let key_overhead = 64 * keys;
+        let open_connections = 20 * 1024 * CONNECTIONS;
+        let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * BUSY_CONNECTIONS;
+        program + data + key_overhead + open_connections + busy_connections + log_bytes
+    }
+
+    /// Fills the node, deletes some keys and rewrites the others. Returns how many keys it had when
+    /// it was full.
+    fn run(&self, node: &Node) -> usize {
+        let mut random = Random(1);
+        let mut pool: Vec<RawConnection> = (0..CONNECTIONS).map(|_| node.connect()).collect();
+
+        let keys = self.fill(&mut pool[0], &mut random);
+        let remaining = keys - count_deleted(keys);
+        for pipeline in self.split_into_pipelines(remaining..keys) {
+            delete_keys(&mut pool[0], pipeline);
+        }
+
+        for connection in &mut pool {
+            for pipeline in self.split_into_pipelines(0..remaining) {
+                self.write_keys(connection, pipeline, &mut random);
+            }
+        }
+        keys
+    }
+
+    /// Writes the keys from 0 on until one is refused, and returns that key.
+    fn fill(&self, connection: &mut RawConnection, random: &mut Random) -> usize {
+        for pipeline in self.split_into_pipelines(0..usize::MAX) {
+            if let Some(refused) = self.write_keys(connection, pipeline.clone(), random) {
+                // A later, shorter value may still have fitted.
+                delete_keys(connection, refused..pipeline.end);
+                return refused;
+            }
+        }
+        unreachable!("the node is full before the keys run out")
+    }
+
+    fn split_into_pipelines(&self, keys: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let len = PIPELINE_BYTES.div_ceil(REQUEST_OVERHEAD_BYTES + self.value_bytes.start);
+        let end = keys.end;
+        keys.step_by(len).map(move |first| first..end.min(first + len))
+    }
+
+    /// Gives each key a value of a random length. Returns the first key for which there is no room.
+    fn write_keys(
+        &self,
+        connection: &mut RawConnection,
+        keys: Range<usize>,
+        random: &mut Random,
+    ) -> Option<usize> {
+        let mut requests = Vec::new();
+        for key in keys.clone() {
+            let extra_bytes = random.next_u64() as usize % self.value_bytes.len();
+            let value = vec![b'v'; self.value_bytes.start + extra_bytes];
+            requests.extend(encode_request(&[b"SET", key.to_string().as_bytes(), &value]));
+        }
+        connection.send(requests);
+
+        let mut first_refused = None;
+        for key in keys {
+            let reply = connection.read_reply();
+            if reply != "+OK" {
+                assert!(reply.starts_with("-OOM"), "{reply}");
+                first_refused.get_or_insert(key);
+            }
+        }
+        first_refused
+    }
+}
+
+fn delete_keys(connection: &mut RawConnection, keys: Range<usize>) {
+    let names: Vec<String> = keys.map(|key| key.to_string()).collect();
+    let reply = connection.query(&format!("DEL {}", names.join(" ")));
+    assert!(reply.starts_with(':'), "{reply}");
+}
