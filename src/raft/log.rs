@@ -237,6 +237,21 @@ mod tests {
         assert_eq!(terms, [None, None, None, Some(2), None]);
     }
 
+    /// An `INCR` makes a command of about 40 bytes, which is the smaller part of its entry.
+    #[test]
+    fn the_log_counts_at_least_the_memory_that_its_entries_allocate() {
+        let mut log = RaftLog::default();
+
+        let allocations = allocation_counter::measure(|| {
+            for index in 1..=1_025 {
+                let payload = Payload::Command(vec![0; 40]);
+                log.push(Arc::new(Entry { index, term: 1, payload }));
+            }
+        });
+
+        assert!(log.bytes as i64 >= allocations.bytes_current, "{} bytes", log.bytes);
+    }
+
     #[test]
     fn appending_does_not_slow_down_with_many_unstable_entries() {
         let mut log = RaftLog::default();

@@ -4,8 +4,8 @@ use kvstore::command::operation::Operation;
 use kvstore::consensus::state_machine::transfer::StateTransfer;
 use kvstore::peers::messages::requests::PeerRequest;
 use kvstore::raft::{
-    AppendEntriesReply, AppendOutcome, EntryId, MemberChange, RequestVote, RequestVoteReply,
-    SnapshotMeta, VoteKind, WaitOutcome,
+    AppendEntriesReply, AppendOutcome, EntryId, MemberChange, Payload, RequestVote,
+    RequestVoteReply, SnapshotMeta, VoteKind, WaitOutcome,
 };
 
 use crate::cluster::{Cluster, append_entries, entry_id};
@@ -324,4 +324,17 @@ fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
     }
 
     assert_eq!(leader.replica().log().last_compacted.index, indexes[1]);
+}
+
+/// The log's budget counts the length of a command, so spare capacity would be memory beyond it.
+#[test]
+fn a_proposed_command_keeps_no_spare_capacity() {
+    let mut cluster = cluster_with_lagging_follower();
+    let mut command = Vec::with_capacity(4_096);
+    command.push(0);
+
+    let entry = cluster.node_mut(1).propose(command).unwrap();
+
+    let Payload::Command(stored) = &entry.payload else { panic!("not a command") };
+    assert_eq!(stored.capacity(), 1);
 }

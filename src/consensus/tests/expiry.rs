@@ -1,15 +1,19 @@
-//! Active expiry: which keys a leader deletes, and how many of them share a commit.
+//! Active expiry: which keys a leader deletes, how many of them share a commit, and what reads
+//! return until then.
 
 use std::ops::Range;
 
 use super::clients::{TestClient, serve_clients};
 use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
-use crate::consensus::expiry::{COMMIT_BYTES_TARGET, COMMIT_KEYS_TARGET};
+use crate::consensus::expiry::{COMMIT_BYTES_TARGET, COMMIT_KEYS_TARGET, collect_keys};
 use crate::consensus::replicator::RaftReplicator;
+use crate::node::ConnectionState;
+use crate::node::expiry::tests::assert_only_live_is_readable;
 use crate::node::mode::Replicator;
 use crate::store::digest::{key_hash, shard_of};
 use crate::store::expiry::Pace;
+use crate::store::tests::fill_and_search_first_shard;
 
 const LONG_AGO_MS: u64 = 1;
 const FAR_FUTURE_MS: u64 = 1 << 46;
@@ -120,4 +124,39 @@ fn a_follower_ends_the_pass_without_asking_the_leader() {
 
     assert!(shards.is_empty());
     assert_eq!(link.try_receive(), None);
+}
+
+#[test]
+fn a_leader_searches_a_large_shard_for_one_key_only_if_that_is_urgent() {
+    let store = KeyValueStore::new();
+    let now_ms = fill_and_search_first_shard(&store);
+
+    for (pace, expected_count) in [(Pace::Economical, 0), (Pace::Urgent, 1)] {
+        let keys = collect_keys(&store, &mut (0..SHARDS), now_ms, pace);
+        assert_eq!(keys.len(), expected_count, "{pace:?}");
+    }
+}
+
+#[test]
+fn a_read_has_the_leader_delete_an_expired_value_instead_of_returning_it() {
+    let (leader, _link) = elected_leader(&ModelDisk::default());
+    put(&leader, b"session", LONG_AGO_MS);
+    let state = &mut ConnectionState::default();
+
+    let has_value = serve_clients(&leader).get(b"session", state, |value| value.is_some());
+
+    assert!(!has_value.unwrap());
+}
+
+/// The leader may take ten seconds to delete the value, and a stale read does not ask it to.
+#[test]
+fn no_stale_read_returns_an_expired_value() {
+    let (follower, _link) = follower_of_node_2(&ModelDisk::default());
+    put(&follower, b"expired", LONG_AGO_MS);
+    put(&follower, b"live", FAR_FUTURE_MS);
+    let node = serve_clients(&follower);
+    let state = &mut ConnectionState::default();
+    state.set_allows_stale_reads(true);
+
+    assert_only_live_is_readable(&node, state);
 }

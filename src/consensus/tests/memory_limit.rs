@@ -84,7 +84,7 @@ fn a_write_fails_without_effect_if_the_delete_before_it_is_lost() {
 
 /// Returns the operation of an `EXPIRE old`, or of one of its variants.
 fn set_expiry_of_old(expiry: Expiry) -> Operation<'static> {
-    let only = ExpiryCondition::default();
+    let only = ExpiryCondition::Always;
     Operation { key: b"old", action: Action::SetExpiry { expiry, only, answer: ResultKind::Flag } }
 }
 

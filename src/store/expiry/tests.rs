@@ -77,7 +77,7 @@ fn a_large_shard_with_few_expiries_is_searched_once_in_ten_seconds() {
     const PASSES_PER_INTERVAL: u64 = SEARCH_INTERVAL_MAX_MS / PASS_MS;
 
     // One value expires before each pass.
-    let mut shard = TestShard::with_lasting_values(2 * LARGE_SHARD_ENTRIES, 1);
+    let mut shard = TestShard::with_lasting_values(4 * LARGE_SHARD_ENTRIES, 1);
     for pass in 1..=INTERVALS * PASSES_PER_INTERVAL {
         shard.put(1, Some(pass * PASS_MS));
     }
