@@ -51,6 +51,7 @@ pub(super) struct Contribution {
 
 impl Contribution {
     /// Brings the totals up to date with the shard's `size`.
+    #[inline(never)] // A write to a store without totals then stays short.
     pub(super) fn update(&mut self, size: &Size) {
         let value_bytes = size.value_bytes();
         replace_term(&self.totals.value_bytes, self.value_bytes, value_bytes);
