@@ -17,9 +17,6 @@ use crate::common::{
     start_linked, test_cases, wait_for_reply,
 };
 
-/// How many connections rewrite the data, one after another. They all stay open.
-const CONNECTIONS: usize = 6;
-
 /// About how many bytes a connection sends before it reads the replies.
 const PIPELINE_BYTES: usize = 64 * 1024;
 
@@ -30,12 +27,15 @@ const REQUEST_OVERHEAD_BYTES: usize = 40;
 struct Workload {
     memory_mib: usize,
     value_bytes: Range<usize>,
+    /// How many connections rewrite the data, one after another. They all stay open.
+    connections: usize,
 }
 
-/// The limit is lower here, because even so there are 400,000 keys.
-const TINY: Workload = Workload { memory_mib: 16, value_bytes: 1..16 };
-const ORDINARY: Workload = Workload { memory_mib: 48, value_bytes: 200..4_000 };
-const LARGE: Workload = Workload { memory_mib: 48, value_bytes: 100_000..1_000_000 };
+/// Even this limit has room for 400,000 keys, which take a while to rewrite.
+const TINY: Workload = Workload { memory_mib: 16, value_bytes: 1..16, connections: 2 };
+const ORDINARY: Workload = Workload { memory_mib: 48, value_bytes: 200..4_000, connections: 6 };
+const LARGE: Workload =
+    Workload { memory_mib: 48, value_bytes: 100_000..1_000_000, connections: 6 };
 
 test_cases! {
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
@@ -107,7 +107,7 @@ impl Workload {
         let program = 32 * MIB;
         let data = self.memory_mib * MIB * 5 / 4;
         let key_overhead = 64 * keys;
-        let open_connections = 20 * 1024 * CONNECTIONS;
+        let open_connections = 20 * 1024 * self.connections;
         let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * BUSY_CONNECTIONS;
         program + data + key_overhead + open_connections + busy_connections + log_bytes
     }
@@ -116,7 +116,7 @@ impl Workload {
     /// it was full.
     fn run(&self, node: &Node) -> usize {
         let mut random = Random(1);
-        let mut pool: Vec<RawConnection> = (0..CONNECTIONS).map(|_| node.connect()).collect();
+        let mut pool: Vec<RawConnection> = (0..self.connections).map(|_| node.connect()).collect();
 
         let keys = self.fill(&mut pool[0], &mut random);
         let remaining = keys - count_deleted(keys);
