@@ -1,4 +1,4 @@
-//! Stops servers that run inside the test process, and checks that nothing of them is left.
+//! Servers that run inside the test process. Most tests stop one, and check that nothing is left.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -17,6 +17,8 @@ use crate::client::Client;
 use crate::config::{Configuration, FsyncPolicy};
 use crate::node::Node;
 use crate::node::status::PeerCommand;
+use crate::store::digest::{key_hash, shard_of};
+use crate::store::tests::fill_and_search_first_shard;
 
 /// A timeout that never expires during a test. A stop that waited for it would fail.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -255,4 +257,28 @@ fn dropping_a_node_that_was_never_started_releases_it() {
     drop(node);
 
     assert_eq!(store.strong_count(), 0);
+}
+
+/// The key is in a large shard, from which an expired value is removed up to ten seconds late.
+#[test]
+fn a_long_poll_ends_when_its_value_expires_and_not_when_it_is_removed() {
+    let open = |configuration| {
+        let node = Node::open(configuration)?;
+        fill_and_search_first_shard(&node.store);
+        Ok(node)
+    };
+    let server = NodeServer::open(in_memory(), open, || {}).unwrap();
+    let mut keys = (0..u32::MAX).map(|number| format!("lock{number}"));
+    let key = keys.find(|key| shard_of(key_hash(key.as_bytes())) == 0).unwrap();
+    connect(&server).request(&[b"SET", key.as_bytes(), b"me", b"PX", b"300"]).unwrap();
+
+    let headers = "Host: localhost\r\nIf-None-Match: *\r\nPrefer: wait=60\r\nConnection: close";
+    let mut stream = send(&server, &format!("GET /keys/{key} HTTP/1.1\r\n{headers}\r\n\r\n"));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
+    let is_stored = server.node.store.get(key.as_bytes(), |value| value.is_some()).0;
+    assert!(is_stored, "the long poll has waited for the removal");
+    stop_and_assert_released(server);
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use super::Connection;
 use crate::base::locks::Latch;
 use crate::config::PEER_IDLE_TIMEOUT;
-use crate::node::Node;
 use crate::node::effect::Effect;
+use crate::node::{Node, cluster_time_ms};
 use crate::protocol::ReplyEncoder;
 
 /// How often `WAIT` checks whether its client has hung up.
@@ -22,6 +22,10 @@ const HALF_CLOSED_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a long poll checks whether its client has hung up. Thousands of long polls may wait
 /// for hours, so they check less often than `WAIT` does.
 const LONG_POLL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The shortest wait of a long poll for its value to expire. Without it, a Raft follower whose
+/// clock is ahead would keep asking the leader about the value.
+const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// A long poll ends early by a tenth of the time that its client asked for, up to this limit.
 const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
@@ -126,10 +130,10 @@ impl Connection<'_> {
         self.last_read_at = Instant::now();
     }
 
-    /// Blocks a long poll until `change` opens, the client hangs up, the node stops allowing long
-    /// polls, or the request has waited for `timeout` in total. The caller then executes the same
-    /// request again, and that decides on the response.
-    pub(super) fn wait_for_change(&mut self, change: Latch, timeout: Duration) {
+    /// Blocks a long poll until `change` opens, its value expires, the client hangs up, the node
+    /// stops allowing long polls, or the request has waited for `timeout` in total. The caller then
+    /// executes the same request again, and that decides on the response.
+    pub(super) fn wait_for_change(&mut self, change: Latch, mut timeout: Duration) {
         let node = self.node;
         let limits = self.session.limits(node);
 
@@ -138,6 +142,12 @@ impl Connection<'_> {
             Some(long_poll) => long_poll.started_at,
             None => Instant::now(),
         };
+
+        // `change` opens only when an expired value is removed, which can be seconds later.
+        if let Some(expiry_ms) = self.session.state.polled_expiry_ms.take() {
+            let until_expiry = Duration::from_millis(expiry_ms.saturating_sub(cluster_time_ms()));
+            timeout = timeout.min(started_at.elapsed() + until_expiry.max(EXPIRY_WAIT_MIN));
+        }
 
         // End the batch, so that the next execution starts a new one and reads fresh data. An error
         // can be ignored: no reply depends on this batch, and the next one will report the problem.
