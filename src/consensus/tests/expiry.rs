@@ -160,3 +160,18 @@ fn no_stale_read_returns_an_expired_value() {
 
     assert_only_live_is_readable(&node, state);
 }
+
+/// If this node's clock is ahead, the leader still has the value. Watching its version would let a
+/// transaction overwrite a lock that the client has just read as free.
+#[test]
+fn a_stale_watch_of_an_expired_value_expects_no_value() {
+    let (follower, _link) = follower_of_node_2(&ModelDisk::default());
+    put(&follower, b"lock", LONG_AGO_MS);
+    let node = serve_clients(&follower);
+    let state = &mut ConnectionState::default();
+    state.set_allows_stale_reads(true);
+
+    let (session, mut context) = node.session(state);
+
+    assert_eq!(session.watch(&mut context, b"lock").unwrap(), None);
+}
