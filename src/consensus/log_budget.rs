@@ -8,8 +8,8 @@
 use crate::config::Configuration;
 use crate::raft::compaction::{CATCH_UP_FACTOR, RETAINED_LOG_BYTES};
 
-/// A state transfer ends with a snapshot, however small the store is. So even a tiny store keeps
-/// enough log for a follower that restarts.
+/// A state transfer is never cheap, because it compares the stores and ends with a snapshot. So
+/// even a tiny store keeps enough log to spare a restarted follower the transfer.
 const RETAINED_LOG_BYTES_MIN: usize = 8 * 1024 * 1024;
 
 /// Returns the size up to which a node keeps applied entries in memory.

@@ -14,8 +14,8 @@
 //!
 //! # What is left out
 //!
-//! Processors take turns to change a shared counter. So a store keeps no totals until it is first
-//! asked for them, and a node without `--max-memory` never asks.
+//! A counter that all threads change slows their writes a little. So a store keeps no totals until
+//! it is first asked for them, and a node without `--max-memory` never asks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,16 +54,16 @@ impl Contribution {
     #[inline(never)] // A write to a store without totals then stays short.
     pub(super) fn update(&mut self, size: &Size) {
         let value_bytes = size.value_bytes();
-        replace_term(&self.totals.value_bytes, self.value_bytes, value_bytes);
+        replace_summand(&self.totals.value_bytes, self.value_bytes, value_bytes);
         self.value_bytes = value_bytes;
 
-        replace_term(&self.totals.tombstone_bytes, self.tombstone_bytes, size.tombstone_bytes);
+        replace_summand(&self.totals.tombstone_bytes, self.tombstone_bytes, size.tombstone_bytes);
         self.tombstone_bytes = size.tombstone_bytes;
     }
 }
 
 /// Changes one of the numbers that add up to `sum` from `old` to `new`.
-fn replace_term(sum: &AtomicU64, old: u64, new: u64) {
+fn replace_summand(sum: &AtomicU64, old: u64, new: u64) {
     if new > old {
         sum.fetch_add(new - old, Ordering::Relaxed);
     } else if new < old {

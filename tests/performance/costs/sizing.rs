@@ -101,15 +101,15 @@ impl Workload {
 
     /// The manual's rule. The deleted keys still count as keys, which covers their tombstones.
     fn allowed_bytes(&self, keys: usize, log_bytes: usize) -> usize {
-        // One client is busy at a time. The peer counts as two connections.
-        const BUSY_CONNECTIONS: usize = 3;
-
         let program = 32 * MIB;
         let data = self.memory_mib * MIB * 5 / 4;
         let key_overhead = 64 * keys;
         let open_connections = 20 * 1024 * self.connections;
-        let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * BUSY_CONNECTIONS;
-        program + data + key_overhead + open_connections + busy_connections + log_bytes
+        // The connections take turns, but each counts as busy for a second after its turn.
+        let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * self.connections;
+        let peer = 10 * MIB;
+
+        program + data + key_overhead + open_connections + busy_connections + peer + log_bytes
     }
 
     /// Fills the node, deletes some keys and rewrites the others. Returns how many keys it had when
