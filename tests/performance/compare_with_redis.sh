@@ -62,6 +62,7 @@ choose_other_version() {
 start_kvstore() {
     local name=$1
     shift
+    rm -f "$work/$name" # An earlier server of this name has left its port there.
     "${program:-$here/target/release/kvstore}" server 0 "$@" >"$work/$name" 2>/dev/null &
     printf -v "${name}_pid" %s $!
     until grep -qs 'Server started' "$work/$name"; do sleep 0.01; done
