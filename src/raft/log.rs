@@ -175,10 +175,11 @@ impl RaftLog {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use super::super::entry::Payload;
     use super::*;
+    use crate::base::processor_time::measure_processor_time;
 
     fn entry(index: Index, term: Term) -> Arc<Entry> {
         Arc::new(Entry { index, term, payload: Payload::Noop })
@@ -255,16 +256,16 @@ mod tests {
     #[test]
     fn appending_does_not_slow_down_with_many_unstable_entries() {
         let mut log = RaftLog::default();
-        let started_at = Instant::now();
 
-        for index in 1..=100_000 {
-            log.push(entry(index, 1));
-            log.mark_written(index, index);
-        }
+        let elapsed = measure_processor_time(|| {
+            for index in 1..=100_000 {
+                log.push(entry(index, 1));
+                log.mark_written(index, index);
+            }
+        });
         assert_eq!(log.mark_durable(LogPosition::MAX), Some(100_000));
 
         // This takes half a second. A scan of all unstable entries per append would take a minute.
-        let elapsed = started_at.elapsed();
         assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
     }
 }

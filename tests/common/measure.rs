@@ -1,9 +1,7 @@
 //! Support for performance tests, which share the machine with unrelated load.
 
 use std::fmt::Debug;
-use std::fs;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 /// How often [`measure_with_retries`] measures before it gives up.
 const ATTEMPTS_MAX: usize = 3;
@@ -41,25 +39,4 @@ pub fn measure_with_retries<T: Debug>(
         rejected.push(result);
     }
     panic!("{description}: {rejected:.2?}");
-}
-
-/// Returns how long `work` keeps this thread on a processor, which does not depend on other load.
-/// A system that does not report that gets the elapsed time instead.
-pub fn measure_processor_time(work: impl FnOnce()) -> Duration {
-    let started_at = Instant::now();
-    let used_before = read_processor_time();
-
-    work();
-
-    match (used_before, read_processor_time()) {
-        (Some(before), Some(after)) => after - before,
-        _ => started_at.elapsed(),
-    }
-}
-
-/// Returns the processor time that this thread has used, as Linux reports it.
-fn read_processor_time() -> Option<Duration> {
-    let statistics = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let nanoseconds = statistics.split(' ').next()?.parse().ok()?;
-    Some(Duration::from_nanos(nanoseconds))
 }

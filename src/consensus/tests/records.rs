@@ -1,8 +1,9 @@
 //! The encoding of WAL records, and their replay.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::*;
+use crate::base::processor_time::measure_processor_time;
 use crate::consensus::wal_format::{encode_commit, encode_snapshot_header, encode_snapshot_marker};
 
 fn u64_bytes(value: u64) -> [u8; 8] {
@@ -207,13 +208,13 @@ fn salvaging_a_long_log_does_not_take_quadratic_time() {
     }
 
     let store = KeyValueStore::new();
-    let started_at = Instant::now();
     let salvage = true;
     let recovery = Recovery::new(&store, RETAINED_LOG_BYTES, salvage);
-    recovery.replay_batch(Some(&wal_batch(records))).expect("valid records");
-    assert_eq!(recovery.finish().last().index, 50_000);
+    let elapsed = measure_processor_time(|| {
+        recovery.replay_batch(Some(&wal_batch(records))).expect("valid records");
+        assert_eq!(recovery.finish().last().index, 50_000);
+    });
 
     // Scanning all earlier entries for each entry would take about a minute.
-    let elapsed = started_at.elapsed();
     assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
 }

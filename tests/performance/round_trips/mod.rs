@@ -8,7 +8,9 @@
 //! ```
 //!
 //! A single request has an exact cost. How many requests share a commit depends on the scheduler,
-//! so those budgets are generous, but well below one wait for each request.
+//! so those budgets are generous, but well below one wait for each request. So are those for round
+//! trips between peers: a busy machine adds heartbeats, and makes a link send smaller batches. The
+//! tests in `src/peers/anti_entropy/tests.rs` count the exchanges of a round without either.
 
 mod cluster;
 mod jobs;
@@ -32,7 +34,7 @@ const BUDGETS: &[Budget] = &[
     Budget(Eventual, Pipeline(100, "SET k v"),   &[(Fsyncs, 5)]),
     Budget(Eventual, Export(10_000),             &[(ToolRoundTrips, 60)]),
     Budget(Eventual, Restore(10_000),            &[(ToolRoundTrips, 60)]),
-    Budget(Eventual, CatchUp(20_000),            &[(PeerRoundTrips, 60)]),
+    Budget(Eventual, CatchUp(20_000),            &[(PeerRoundTrips, 150)]),
 
     Budget(Leader,   Request("SET k v"),         &[(Commits, 1), (ReadRounds, 0)]),
     Budget(Leader,   Request("GET k"),           &[(Commits, 0), (ReadRounds, 1)]),
