@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::clients::{TestClient, serve_clients};
+use super::clients::{TestClient, serve_clients, write};
 use super::links::{TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
 use crate::consensus::expiry::{COMMIT_BYTES_TARGET, COMMIT_KEYS_TARGET, collect_keys};
@@ -44,13 +44,15 @@ fn start_step(member: &TestNode, mut shards: Range<usize>) -> TestClient<Range<u
     })
 }
 
-/// Runs one pass over the shards, and returns how many keys each of its commits has deleted.
-fn run_pass(leader: &TestNode, link: &mut TestLink) -> Vec<usize> {
+/// Runs one pass over the shards, and returns how many keys each of its commits has deleted. Calls
+/// `before_step` before each step.
+fn run_pass(leader: &TestNode, link: &mut TestLink, mut before_step: impl FnMut()) -> Vec<usize> {
     let applier = &leader.consensus.applier;
     let mut counts = Vec::new();
 
     let mut shards = 0..SHARDS;
     while !shards.is_empty() {
+        before_step();
         let step = start_step(leader, shards);
         if step.is_held_back() {
             let keys_before = applier.store().size().keys;
@@ -63,9 +65,12 @@ fn run_pass(leader: &TestNode, link: &mut TestLink) -> Vec<usize> {
     counts
 }
 
+/// Before each step, a client sets some of the expired keys again. Those writes are not committed
+/// yet, so the step finds the old values in the store. It must not delete the new ones.
 #[test]
 fn one_pass_deletes_exactly_the_expired_keys_in_commits_near_the_target_size() {
     const LIVE_KEYS: usize = 100;
+    const WRITES_PER_STEP: usize = 5;
 
     // Short keys reach the target for their number first, and long keys that for their bytes.
     for (seed, key_bytes) in [(0, 16), (1, 100), (2, 2_000)] {
@@ -76,14 +81,25 @@ fn one_pass_deletes_exactly_the_expired_keys_in_commits_near_the_target_size() {
         for _ in 0..LIVE_KEYS {
             put(&leader, &random_key(key_bytes, &mut random), FAR_FUTURE_MS);
         }
-        let live_contents = contents_of(leader.consensus.applier.store());
+        let store = leader.consensus.applier.store();
+        let mut live_contents = contents_of(store);
+        let mut expired_keys = Vec::new();
         for _ in 0..keys_per_commit * 5 / 2 {
-            put(&leader, &random_key(key_bytes, &mut random), LONG_AGO_MS);
+            let key = random_key(key_bytes, &mut random);
+            put(&leader, &key, LONG_AGO_MS);
+            expired_keys.push(key);
         }
 
-        let counts = run_pass(&leader, &mut link);
+        let counts = run_pass(&leader, &mut link, || {
+            expired_keys.retain(|key| store.version(key).is_some());
+            for _ in 0..WRITES_PER_STEP {
+                let key = expired_keys.pop().expect("some keys are left");
+                write(&leader, &key, &mut leader.consensus.new_batch());
+                live_contents.insert(String::from_utf8_lossy(&key).into(), b"1".to_vec());
+            }
+        });
 
-        assert!(contents_of(leader.consensus.applier.store()) == live_contents, "seed {seed}");
+        assert!(contents_of(store) == live_contents, "seed {seed}: the wrong keys are left");
         assert_eq!(counts.len(), 3, "seed {seed}");
         for count in &counts[..2] {
             assert!(count.abs_diff(keys_per_commit) < keys_per_commit / 10, "{counts:?}");
@@ -109,7 +125,7 @@ fn a_shard_that_nearly_fills_a_commit_does_not_share_it() {
         }
     }
 
-    assert_eq!(run_pass(&leader, &mut link), counts);
+    assert_eq!(run_pass(&leader, &mut link, || ()), counts);
 }
 
 /// If the step took no shard, the thread `expiry` would repeat it without a pause.
