@@ -1,7 +1,7 @@
 //! Which version a leader watches while a key's latest write is not committed yet.
 
 use super::clients::{TestClient, serve_clients, write};
-use super::links::{commit_all, depose, elect, elected_leader};
+use super::links::{commit_all, depose_by_writing, elect, elected_leader};
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::node::ConnectionState;
@@ -29,10 +29,17 @@ fn renames_build_on_uncommitted_writes_and_share_their_commit() {
     assert_eq!(contents_of(leader.consensus.applier.store()), expected);
 }
 
-/// These are the steps of a script or a `RENAME`, with a change of leader between its read and its
-/// write.
 #[test]
 fn a_transaction_that_has_read_a_discarded_write_is_aborted() {
+    // The key keeps its committed version, or gets a new one at the index of the discarded write.
+    for next_leaders_key in ["other", "k"] {
+        check_discarded_write_is_not_copied(next_leaders_key);
+    }
+}
+
+/// Takes the steps of a script or a `RENAME`, with a change of leader between its read and its
+/// write.
+fn check_discarded_write_is_not_copied(next_leaders_key: &str) {
     let (leader, mut link) = elected_leader(&ModelDisk::default());
     let node = serve_clients(&leader);
     write(&leader, b"k", &mut leader.consensus.new_batch());
@@ -45,7 +52,7 @@ fn a_transaction_that_has_read_a_discarded_write_is_aborted() {
     let (value, _expiry) = found.expect("the key exists");
     assert_eq!(value, b"discarded");
 
-    depose(&leader);
+    depose_by_writing(&leader, next_leaders_key);
     elect(&leader, &mut link);
 
     let copy = [Mutation::Key(Operation::put(b"copy", &value))];

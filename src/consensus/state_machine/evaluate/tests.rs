@@ -165,6 +165,7 @@ fn an_operation_sees_earlier_unapplied_writes() {
                     &mut limits_reached,
                 );
             }
+            5 => check_watch(&mut leader, &mut random),
             _ => {
                 let mutation_count = 1 + random.below(MUTATIONS_PER_REQUEST_MAX);
                 let (mutations, expected): (Vec<_>, Vec<_>) =
@@ -176,6 +177,28 @@ fn an_operation_sees_earlier_unapplied_writes() {
 
     assert!(limits_reached.full_entries > 0, "no message needed a second entry");
     assert!(limits_reached.full_replies > 0, "every reply had room for all results");
+}
+
+/// Proposes a transaction that watches [`KEY`] at its latest version, or at one that differs in a
+/// single part. Only the first may succeed.
+fn check_watch(leader: &mut Leader, random: &mut Random) {
+    let latest = match leader.unapplied_write() {
+        Some(write) => write.record().map(|record| record.version),
+        None => leader.store.version(KEY),
+    };
+    let Some(latest) = latest else { return };
+
+    let watched = match random.below(3) {
+        0 => latest,
+        // Another write of the same entry.
+        1 => Version { time: latest.time + 1, ..latest },
+        // A write of another term, at the same index.
+        _ => Version { origin: latest.origin + 1, ..latest },
+    };
+    let request = AtomicRequest { watched: vec![(KEY, Some(watched))], ..request_of(&[]) };
+
+    let is_aborted = leader.propose(&request).result == OpResult::Null;
+    assert_eq!(is_aborted, watched != latest, "{watched:?} is watched, and the key has {latest:?}");
 }
 
 /// How often the leader has had to split the work of one forwarded message.
