@@ -1,18 +1,19 @@
-//! Exchanges over a real socket, with a peer whose pages of versions are as long as they may be.
+//! Exchanges over a real socket, with a peer whose pages of versions are long.
 
 use std::io::Write;
 use std::net::TcpListener;
 use std::thread;
 
 use super::*;
+use crate::base::random::Random;
 use crate::config::KEY_BYTES_MAX;
 use crate::peers::anti_entropy::version_list::BucketCursor;
 use crate::peers::identity::LinkId;
 
 const FIRST_PAGE: BucketCursor = BucketCursor { shard: 0, bucket: 0, after: None };
 
-/// Runs `test` on a connection to a peer that replies to each request with `reply_bytes` bytes.
-fn with_peer(reply_bytes: usize, test: impl FnOnce(PeerConnection)) {
+/// Runs `test` on a connection to a peer whose replies have these lengths, in order.
+fn with_peer(reply_lengths: &[usize], test: impl FnOnce(PeerConnection)) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     let handle = Arc::new(PeerHandle::new(LinkId(1), &address));
@@ -22,16 +23,16 @@ fn with_peer(reply_bytes: usize, test: impl FnOnce(PeerConnection)) {
     let connection = PeerConnection::open(&address, &handle, &configuration).expect("connected");
     let (stream, _) = listener.accept().expect("accepted");
     thread::scope(|scope| {
-        scope.spawn(|| serve(&stream, reply_bytes));
+        scope.spawn(|| serve(&stream, reply_lengths));
         test(connection);
     });
 }
 
-/// Replies until the connection is closed, and reads nothing while a reply is being written. The
-/// first reply consists of zeros, the second of ones, and so on.
-fn serve(mut stream: &TcpStream, reply_bytes: usize) -> io::Result<()> {
+/// Replies to up to 256 requests, and reads nothing while a reply is being written. The first reply
+/// consists of zeros, the second of ones, and so on.
+fn serve(mut stream: &TcpStream, reply_lengths: &[usize]) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
-    for number in (0..=u8::MAX).cycle() {
+    for (number, &reply_bytes) in (0..=u8::MAX).zip(reply_lengths) {
         Response::read(&mut reader)?;
 
         let header = format!("${reply_bytes}\r\n");
@@ -50,13 +51,25 @@ fn numbers_of(replies: Vec<PeerReply>) -> Vec<usize> {
     numbers
 }
 
+/// Replies are matched with requests by their position. So once a page has been dropped, a later
+/// one must be dropped too, even if it is short enough to fit.
 #[test]
 fn an_exchange_drops_the_pages_beyond_its_limit_and_leaves_none_for_the_next() {
-    let page_bytes = FIRST_PAGE.bytes_max();
-    let fitting = PAGE_BYTES_MAX / page_bytes;
-    let requests = vec![PeerRequest::Versions(FIRST_PAGE); fitting + 3];
+    let longest = FIRST_PAGE.bytes_max();
+    let mut random = Random(0);
+    let mut lengths = Vec::new();
+    while lengths.iter().sum::<usize>() < PAGE_BYTES_MAX {
+        lengths.push(1 + random.below(longest as u64) as usize);
+    }
+    let fitting = lengths.len();
 
-    with_peer(page_bytes, |mut connection| {
+    lengths.extend([1, longest, 1]);
+    let requests = vec![PeerRequest::Versions(FIRST_PAGE); lengths.len()];
+
+    // The reply of the next exchange.
+    lengths.push(1);
+
+    with_peer(&lengths, |mut connection| {
         let replies = connection.exchange(&requests).expect("the peer replies");
         assert_eq!(numbers_of(replies), Vec::from_iter(0..fitting));
 
@@ -74,7 +87,7 @@ fn replies_are_read_while_requests_are_still_being_written() {
     let cursor = BucketCursor { after: Some(vec![0; KEY_BYTES_MAX].into()), ..FIRST_PAGE };
     let requests = vec![PeerRequest::Versions(cursor); REQUESTS];
 
-    with_peer(KEY_BYTES_MAX, |mut connection| {
+    with_peer(&[KEY_BYTES_MAX; REQUESTS], |mut connection| {
         let replies = connection.exchange(&requests).expect("the peer replies");
         assert_eq!(numbers_of(replies), Vec::from_iter(0..REQUESTS));
     });
