@@ -30,7 +30,7 @@ impl SnapshotHooks for RaftSnapshotHooks {
         // Append the marker and capture the state under one lock, so that the state reflects
         // exactly the records before the marker.
         let state = self.driver.change_replica(|replica| {
-            self.driver.wal().append(&wal_format::encode_snapshot_marker(number));
+            self.driver.append_under_lock(&wal_format::encode_snapshot_marker(number));
             replica.begin_snapshot()
         });
         Ok(wal_format::encode_snapshot_header(&state))
