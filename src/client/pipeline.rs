@@ -36,7 +36,7 @@ const PIPELINED_ATTEMPTS_MAX: usize = 2;
 pub(super) enum Abandonment {
     /// The server has not replied in time.
     Silence,
-    /// The connection was closed, and its address then led to another node.
+    /// The connection was closed, and its address then led to another node, or to none.
     Rerouting,
 }
 
@@ -46,7 +46,7 @@ impl Abandonment {
             Abandonment::Silence => format!("{address} did not reply to a batch of writes"),
             Abandonment::Rerouting => format!(
                 "{address} closed the connection during a batch of writes, and then led to another \
-                 node, as a load balancer does if a node hangs"
+                 node or to none, as a load balancer does if a node hangs"
             ),
         }
     }
@@ -100,13 +100,20 @@ impl Client {
         )))
     }
 
-    /// Notes if the previous connection to the address of `new_connection` has left a batch behind.
-    pub(super) fn detect_abandoned_batch(&mut self, new_connection: &RecordedConnection) {
-        let address = &new_connection.address;
-        let previous = self.recorded_connections.iter().rfind(|other| other.address == *address);
+    /// Notes if the previous connection to the current address has left a batch behind.
+    /// `new_connection` is `None` if the address has accepted a connection, but its setup failed.
+    pub(super) fn detect_abandoned_batch(&mut self, new_connection: Option<&RecordedConnection>) {
+        let address = self.address().to_string();
+        let previous = self.recorded_connections.iter().rfind(|other| other.address == address);
+        let Some(previous) = previous else { return };
+        if !previous.may_hold_writes(new_connection) {
+            return;
+        }
 
-        if previous.is_some_and(|previous| previous.may_hold_writes(new_connection)) {
-            self.abandoned_batches.insert(address.clone(), Abandonment::Rerouting);
+        // The port of a dying process can accept one last connection, so try it once more.
+        let has_stopped = new_connection.is_none() && self.open_socket().is_err();
+        if !has_stopped {
+            self.abandoned_batches.insert(address, Abandonment::Rerouting);
         }
     }
 

@@ -7,12 +7,15 @@
 //! The record also shows whether a batch that got no reply is dead. If node A has closed the
 //! connection, A has dropped the batch. But a load balancer closes it for a frozen A too, which
 //! executes the batch when it wakes up. The client cannot see who has closed a connection, so it
-//! judges by the node to which the same address leads next.
+//! judges by the node to which the same address leads next. A balancer that has no node left
+//! accepts the connection and closes it, whereas the port of a stopped node refuses it.
 //!
 //! ## What is left out
 //!
 //! A node with the same id counts as a restart, even if it is the old process, which is awake again
-//! and is executing the batch. An address that leads nowhere counts as a node that has stopped.
+//! and is executing the batch. An address that accepts no connection counts as a node that has
+//! stopped, and one that replies that it is starting or stopping counts as a restart. A load
+//! balancer in front of a frozen node can behave in both ways too.
 
 use super::Response;
 use crate::base::error::STOPPING;
@@ -69,10 +72,11 @@ impl RecordedConnection {
     }
 
     /// Returns whether this connection's node may still execute a batch of writes, given the `next`
-    /// connection to the same address.
-    pub(super) fn may_hold_writes(&self, next: &RecordedConnection) -> bool {
+    /// connection to the same address. `None` stands for one that has failed during its setup.
+    pub(super) fn may_hold_writes(&self, next: Option<&RecordedConnection>) -> bool {
         let node = self.identify_node();
-        let is_same_node = node.is_some() && node == next.identify_node();
+        let next_node = next.and_then(RecordedConnection::identify_node);
+        let is_same_node = node.is_some() && node == next_node;
         self.has_unanswered_writes && !self.is_stopping && !is_same_node
     }
 
@@ -82,6 +86,11 @@ impl RecordedConnection {
         let Response::Bulk(text) = &self.server_info else { return None };
         find_line(text, b"node_id:").or_else(|| find_line(text, b"run_id:"))
     }
+}
+
+/// Returns whether `reply` is what a node says just before or after a restart.
+pub(super) fn suggests_restart(reply: &Response) -> bool {
+    says_stopping(reply) || matches!(reply, Response::Error(code, _) if code == "LOADING")
 }
 
 fn says_stopping(reply: &Response) -> bool {

@@ -164,7 +164,9 @@ fn a_restore_fails_if_it_leaves_a_batch_with_a_silent_server() {
     output.expect(1, "", &format!("keys written: 1 …{silent} did not reply…may still execute it…"));
     connection.expect_value("a", "1");
 
-    restore(&[&closing, &server.address()], "SET a 2").expect(0, "", "keys written: 1 …");
+    // This proxy goes on accepting connections, as a load balancer does whose node is frozen.
+    let output = restore(&[&closing, &server.address()], "SET a 2");
+    output.expect(1, "", &format!("keys written: 1 …{closing} closed…may still execute it…"));
 }
 
 /// The first server takes only one key at a time. The `DEL` after the one for which it has no

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use kvstore::client::Response;
 
 use super::datasets::restore;
-use super::unexpected_replies::{CLOSE, Rule, start_mock};
+use super::unexpected_replies::{CLOSE, Rule, start_dying_mock, start_mock};
 use crate::common::{
     LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, assert_lacks_message,
     encode_pipeline, have_redis, kvstore, lines_of, listen, require, run, run_client, spawn,
@@ -123,16 +123,35 @@ fn a_batch_on_a_closed_connection_is_dead_only_if_its_node_has_restarted_or_was_
     }
 }
 
-/// Node A closes the connection during the batch, and then before it has said who it is.
+/// A load balancer whose only node is frozen still accepts connections.
 #[test]
-fn a_batch_on_a_closed_connection_may_move_to_another_address() {
-    let running = start_mock(&[("INFO", NODE_A), ("SET", CLOSE)]);
-    let node_a = LoadBalancer::start(&[running, start_mock(&[("INFO", CLOSE)])]).port;
+fn a_batch_stays_in_doubt_if_its_address_accepts_connections_but_names_no_node() {
+    for (reply_to_info, code, message) in [
+        (CLOSE, 1, "keys written: 1 …may still execute it…"),
+        ("-ERR max number of clients reached", 1, "keys written: 1 …may still execute it…"),
+        ("-LOADING the node is starting", 0, "keys written: 1 …"),
+    ] {
+        let frozen = start_mock(&[("INFO", NODE_A), ("SET", CLOSE)]);
+        let balancer = LoadBalancer::start(&[frozen, start_mock(&[("INFO", reply_to_info)])]);
+
+        restore_with_failover_from(balancer.port).expect(code, "", message);
+    }
+}
+
+#[test]
+fn a_batch_is_dead_if_its_address_refuses_connections() {
+    for late_connection_count in [0, 1] {
+        let port = start_dying_mock(&[("INFO", NODE_A), ("SET", CLOSE)], late_connection_count);
+
+        restore_with_failover_from(port).expect(0, "", "keys written: 1 …");
+    }
+}
+
+/// Restores one key into the server at `port`, with a mock of node B as the second address.
+fn restore_with_failover_from(port: u16) -> Output {
     let node_b = start_mock(&[("INFO", NODE_B)]);
-
-    let mut client = kvstore(format!("client 127.0.0.1:{node_a} --also 127.0.0.1:{node_b}"));
-
-    run(&mut client, encode_pipeline("SET a 1")).expect(0, "", "keys written: 1 …");
+    let mut client = kvstore(format!("client 127.0.0.1:{port} --also 127.0.0.1:{node_b}"));
+    run(&mut client, encode_pipeline("SET a 1"))
 }
 
 #[test]
