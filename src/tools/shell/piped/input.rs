@@ -378,6 +378,8 @@ mod tests {
 
         for (faulty, reason) in [
             ("*1\r\n$6\r\nZürich\r\n", "the length 6 in line 7 does not match"),
+            ("*1\r\n$7\r\nZürich\n\r\n", "the length 7 in line 7 does not match"),
+            ("*1\r\n$1\r\na\nb\r\n", "the length 1 in line 7 does not match"),
             ("*1\r\n$5\r\nBern\r\n*0\r\n", "the length 5 in line 7 does not match"),
             ("*1\r\n$6\r\nBern\r\n*0\r\n", "the length 6 in line 7 does not match"),
             ("*1\r\n$9\r\nBern\r\n", "or the length in line 7 is too large"),
@@ -394,7 +396,7 @@ mod tests {
             ("*1\n$1\na\n", "line 6 does not end in a single CR LF"),
             ("*1\r$1\ra\r", "line 6 does not end in a single CR LF"),
             ("*1\r\r\n$1\r\r\na\r\r\n", "line 6 does not end in a single CR LF"),
-            ("*1\r\n$1\r\na\n*0\r\n", "line 8 does not end in a single CR LF"),
+            ("*1\r\n$1\r\na\n*0\r\n", "the CR LF that must follow the argument"),
         ] {
             let result = read_all(format!("{FIRST_REQUEST}{faulty}").as_bytes());
 

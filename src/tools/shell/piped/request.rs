@@ -125,14 +125,13 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
         let (argument, line_end) = bytes.split_at(len as usize);
         self.line_number += 1 + argument.iter().filter(|&&byte| byte == b'\n').count() as u64;
 
-        // After a CR, an LF means that the length is too large by one.
-        if line_end.starts_with(b"\n") && !argument.ends_with(b"\r") {
-            return Err(self.wrong_line_end());
-        }
+        // The line with the length has ended in CR LF, so the input's line ends are an unlikely
+        // cause, even if an LF follows here.
         if line_end != CRLF {
             return Err(damage(format!(
                 "the length {len} in line {header_line} does not match the argument that begins \
-                 with {}. A length counts bytes, not characters, and leaves out the CR LF",
+                 with {}. A length counts bytes, not characters, and leaves out the CR LF that \
+                 must follow the argument",
                 quote(&bytes)
             )));
         }
