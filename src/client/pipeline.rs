@@ -22,7 +22,7 @@
 
 use std::io;
 
-use super::failure::{Failure, FailureKind};
+use super::failure::{Failure, FailureKind, TIMEOUT_ADVICE};
 use super::session::{is_outcome_unknown, is_write};
 use super::usage::RecordedConnection;
 use super::{Client, Response, SetupTime, should_try_next_server};
@@ -85,8 +85,12 @@ impl Client {
     /// Fails if a pipeline has left writes with a silent server since the last call.
     pub(crate) fn check_no_abandoned_writes(&mut self) -> Result<()> {
         let mut causes = Vec::new();
+        let mut advice = "";
         for (address, abandonment) in std::mem::take(&mut self.abandoned_batches) {
             causes.push(abandonment.describe(&address));
+            if matches!(abandonment, Abandonment::Silence) {
+                advice = TIMEOUT_ADVICE;
+            }
         }
         if causes.is_empty() {
             return Ok(());
@@ -95,7 +99,7 @@ impl Client {
         Err(Error::OutcomeUnknown(format!(
             "{}. The server that got the batch may still execute it, which would undo later writes \
              to those keys. Stop that server or wait until it replies, and then run this command \
-             again",
+             again{advice}",
             causes.join(", and ")
         )))
     }

@@ -173,7 +173,7 @@ fn execute_request_and_report(client: &mut Client, args: &[&[u8]]) -> Result<Lin
     if args[0].eq_ignore_ascii_case(b"QUIT") {
         return Ok(LineOutcome::Quit);
     }
-    let result = execute_request(client, args);
+    let result = execute_request(client, args).map_err(with_timeout_advice);
     report_error(client, result)
 }
 
