@@ -26,11 +26,10 @@ use super::slot_router::SlotRouter;
 use crate::base::clock::now_ms;
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
-use crate::client::failure::{VALUE_LIMITS, explain_size_limit, is_cannot_connect, is_timeout};
+use crate::client::failure::SizeLimits;
 use crate::client::session::OwnedRequest;
 use crate::client::{Client, Response};
 use crate::command::parse_unsigned;
-use crate::config::VALUE_BYTES_MAX;
 use crate::protocol::resp::parse_integer;
 use crate::tools::common::missing_keys::MissingKeys;
 use crate::tools::common::redis_cluster::is_sharded;
@@ -49,9 +48,6 @@ const REMAINING_TTL_MS_MIN: i64 = 1_000;
 /// The first version of Redis whose `SET` accepts an absolute expiry time, as major and minor
 /// number.
 const PXAT_VERSION_MIN: (u32, u32) = (6, 2);
-
-/// Redis's limits on the size of a request cannot be set below this.
-const REDIS_REQUEST_LIMIT_MIN: usize = 1024 * 1024;
 
 /// Returns whether `request` is a `SET` without a condition, which can safely be sent twice.
 pub(in crate::tools) fn is_plain_set(request: &OwnedRequest) -> bool {
@@ -72,8 +68,7 @@ struct RestoreTarget {
     /// value has expired.
     clock_ahead_ms: i64,
     is_sharded: bool,
-    /// A value of up to this length is within the server's limits, however they are set.
-    safe_value_bytes: usize,
+    size_limits: SizeLimits,
     /// The server's version, if it is a Redis older than [`PXAT_VERSION_MIN`].
     outdated_version: Option<String>,
     restart_detector: RestartDetector,
@@ -90,7 +85,7 @@ impl RestoreTarget {
         Ok(RestoreTarget {
             clock_ahead_ms,
             is_sharded: is_sharded(&server_info),
-            safe_value_bytes: if is_kvstore { VALUE_BYTES_MAX } else { REDIS_REQUEST_LIMIT_MIN },
+            size_limits: if is_kvstore { SizeLimits::KVSTORE } else { SizeLimits::REDIS },
             outdated_version: find_outdated_version(&server_info),
             restart_detector: RestartDetector::start(client, &server_info),
             router: SlotRouter::default(),
@@ -105,23 +100,14 @@ impl RestoreTarget {
         option == b"PXAT" && expiry_ms < server_time_ms + REMAINING_TTL_MS_MIN
     }
 
-    /// Adds a likely cause to the `error` with which `batch` has failed. A server closes a
-    /// connection whose request is too large, and its reason may be lost.
+    /// Adds a likely cause to the `error` with which `batch` has failed.
     fn explain_failure(&self, error: Error, batch: &[OwnedRequest]) -> Error {
-        if is_timeout(&error) || is_cannot_connect(&error) {
+        let Some(largest) = batch.iter().max_by_key(|request| value_of(request).len()) else {
             return error;
-        }
+        };
 
-        for request in batch {
-            let len = value_of(request).len();
-            if len > self.safe_value_bytes {
-                let key = quote(key_of(request));
-                return Error::Fatal(format!(
-                    "{error}. The value of {key} may be too long, with {len} bytes: {VALUE_LIMITS}"
-                ));
-            }
-        }
-        error
+        let subject = format!("The value of {}", quote(key_of(largest)));
+        self.size_limits.explain_failure(error, &subject, value_of(largest).len())
     }
 
     /// Returns why a `SET` that got `reply` does not count as written, or `None` if it does.
@@ -141,7 +127,7 @@ impl RestoreTarget {
                 "{message}; keys with an expiry time need Redis {major}.{minor} or later, and the \
                  server has version {version}"
             ),
-            _ => explain_size_limit(&message).unwrap_or(message),
+            _ => self.size_limits.explain_refusal(&message).unwrap_or(message),
         }
     }
 }

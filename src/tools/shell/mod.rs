@@ -26,7 +26,7 @@ use self::piped::DamagePolicy;
 use self::tokenize::split_args;
 use crate::base::error::{Error, Result};
 use crate::client::failure::escape_control_chars;
-use crate::client::failure::with_timeout_advice;
+use crate::client::failure::{SizeLimits, with_timeout_advice};
 use crate::client::{
     Client, ClientBuilder, Response, SetupTime, tolerate_refusal, with_command_line_advice,
     with_hint,
@@ -173,7 +173,11 @@ fn execute_request_and_report(client: &mut Client, args: &[&[u8]]) -> Result<Lin
     if args[0].eq_ignore_ascii_case(b"QUIT") {
         return Ok(LineOutcome::Quit);
     }
-    let result = execute_request(client, args).map_err(with_timeout_advice);
+
+    let len = args.iter().map(|arg| arg.len()).sum();
+    let result = execute_request(client, args)
+        .map_err(with_timeout_advice)
+        .map_err(|error| SizeLimits::UNKNOWN_SERVER.explain_failure(error, "The request", len));
     report_error(client, result)
 }
 

@@ -210,7 +210,8 @@ fn a_restore_names_a_value_that_exceeds_a_limit_of_redis() {
     for limit in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         let redis = Redis::start(&[&format!("--{limit}"), "1mb"]);
 
-        restore(redis.port, &request).expect(1, "", &format!("…'large'…{limit}…"));
+        let message = format!("…'large'…: Redis accepts…{limit}…");
+        restore(redis.port, &request).expect(1, "", &message);
     }
 }
 
