@@ -32,22 +32,29 @@ use crate::base::error::{Error, Result};
 const PIPELINED_ATTEMPTS_MAX: usize = 2;
 
 /// Why a server may still execute a batch of writes that the client has given up on.
-#[derive(Clone, Copy)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Abandonment {
     /// The server has not replied in time.
     Silence,
     /// The connection was closed, and its address then led to another node, or to none.
-    Rerouting,
+    Rerouting { node_description: Vec<String> },
 }
 
 impl Abandonment {
-    fn describe(self, address: &str) -> String {
+    fn describe(&self, address: &str) -> String {
         match self {
             Abandonment::Silence => format!("{address} did not reply to a batch of writes"),
-            Abandonment::Rerouting => format!(
-                "{address} closed the connection during a batch of writes, and then led to another \
-                 node or to none, as a load balancer does if a node hangs"
-            ),
+            Abandonment::Rerouting { node_description } => {
+                let mut cause = format!(
+                    "{address} closed the connection during a batch of writes, and then led to \
+                     another node or to none, as a load balancer does if a node hangs"
+                );
+                if !node_description.is_empty() {
+                    let lines = node_description.join(" and ");
+                    cause += &format!(" (the batch went to the server with {lines} in its INFO)");
+                }
+                cause
+            }
         }
     }
 }
@@ -117,7 +124,8 @@ impl Client {
         // The port of a dying process can accept one last connection, so try it once more.
         let has_stopped = new_connection.is_none() && self.open_socket().is_err();
         if !has_stopped {
-            self.abandoned_batches.insert(address, Abandonment::Rerouting);
+            let node_description = previous.describe_node();
+            self.abandoned_batches.insert((address, Abandonment::Rerouting { node_description }));
         }
     }
 
@@ -160,7 +168,7 @@ impl Client {
         let kind = Failure::new(error, self.silence_timeout).kind;
         if kind == FailureKind::Timeout {
             if has_writes {
-                self.abandoned_batches.insert(self.address().to_string(), Abandonment::Silence);
+                self.abandoned_batches.insert((self.address().to_string(), Abandonment::Silence));
             }
             self.select_next_address();
             return kind;

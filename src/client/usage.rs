@@ -80,6 +80,14 @@ impl RecordedConnection {
         self.has_unanswered_writes && !self.is_stopping && !is_same_node
     }
 
+    /// Returns the lines of `INFO` by which a user can find the server behind a load balancer.
+    pub(super) fn describe_node(&self) -> Vec<String> {
+        let Response::Bulk(text) = &self.server_info else { return Vec::new() };
+
+        let lines = [self.identify_node(), find_line(text, b"tcp_port:")];
+        lines.iter().flatten().map(|line| line.trim_ascii().escape_ascii().to_string()).collect()
+    }
+
     /// Returns the line of `INFO` that names the server. The id of a node of this store outlasts a
     /// restart from its data directory. Redis has only the id of its process.
     fn identify_node(&self) -> Option<&[u8]> {

@@ -22,6 +22,8 @@ const NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:1\nnode_id:a";
 const NODE_B: &str = "$36\r\nkvstore_version:1\nrun_id:2\nnode_id:b";
 const RESTARTED_NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:3\nnode_id:a";
 
+const STOPPING: &str = "-CLUSTERDOWN stopping: ask another node (not stored)";
+
 const ECHO: Rule = ("ECHO", "$4\r\nsent");
 
 /// Eventual mode replicates asynchronously, as Redis does.
@@ -104,7 +106,6 @@ fn a_node_that_restarts_from_its_directory_lacks_the_writes_of_another_node() {
 /// A load balancer closes the connection of a frozen node, which keeps the batch in its socket.
 #[test]
 fn a_batch_on_a_closed_connection_is_dead_only_if_its_node_has_restarted_or_was_stopping() {
-    const STOPPING: &str = "-CLUSTERDOWN stopping: ask another node (not stored)";
     const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
     const ABANDONED: &str = "…then led to another node…may still execute it…";
 
@@ -136,6 +137,20 @@ fn a_batch_stays_in_doubt_if_its_address_accepts_connections_but_names_no_node()
 
         restore_with_failover_from(balancer.port).expect(code, "", message);
     }
+}
+
+/// Node A stops in good order, and hangs only after its restart.
+#[test]
+fn a_restore_names_the_node_that_a_load_balancer_has_cut_off_after_an_earlier_reconnection() {
+    const RESTARTED: &str = "$53\r\nkvstore_version:1\nrun_id:3\nnode_id:a\r\ntcp_port:8081\r\n";
+
+    let stopping = start_mock(&[("INFO", NODE_A), ("SET a", STOPPING), ("SET b", CLOSE)]);
+    let frozen = start_mock(&[("INFO", RESTARTED), ("SET", CLOSE)]);
+    let balancer = LoadBalancer::start(&[stopping, frozen, start_mock(&[("INFO", NODE_B)])]);
+
+    let output = restore(balancer.port, encode_pipeline("SET a 1; SET b 1"));
+
+    output.expect(1, "", "…the server with node_id:a and tcp_port:8081 in its INFO…");
 }
 
 #[test]
