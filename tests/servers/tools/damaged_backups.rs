@@ -119,6 +119,23 @@ fn salvage_restores_every_whole_key_of_a_truncated_backup() {
     connection.check(CHECK_SAMPLE_DATA);
 }
 
+#[test]
+fn salvage_is_suggested_only_if_a_whole_key_precedes_the_cut() {
+    const NOTHING_TO_SALVAGE: &str = "…is truncated…no intact key precedes the damage\n";
+
+    let (server, mut connection) = start_and_connect(&[]);
+    connection.check("SELECT 3; MSET a apples b apples -> +OK; +OK");
+    let backup = export(&server, "").success();
+
+    for (truncated, message) in [
+        ("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\nc", NOTHING_TO_SALVAGE),
+        (&backup[..backup.find("apples").unwrap()], NOTHING_TO_SALVAGE),
+        (&backup[..backup.rfind("apples").unwrap()], "…is truncated…pass --salvage\n"),
+    ] {
+        restore_file(&server, "", truncated).expect(1, "", message);
+    }
+}
+
 /// Runs `kvstore client OPTIONS < FILE`.
 fn restore_file(server: &Server, options: &str, contents: impl AsRef<[u8]>) -> Output {
     let file = temp_file_with(contents);

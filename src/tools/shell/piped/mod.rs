@@ -118,11 +118,11 @@ fn check_stdin(input: &mut impl BufRead, policy: DamagePolicy) -> Result<bool> {
 
     let consequence = match fault {
         BackupFault::Unusable(_) => "Nothing was written",
-        BackupFault::Damaged(_) if !has_intact_data => {
-            "Nothing was written, and no intact key precedes the damage"
-        }
         // The rest may not have arrived in the pipe yet.
         BackupFault::Truncated(_) if file.is_none() => return Ok(has_requests),
+        BackupFault::Damaged(_) | BackupFault::Truncated(_) if !has_intact_data => {
+            "Nothing was written, and no intact key precedes the damage"
+        }
         // The keys of a larger backup would be written before this is known, so do the same.
         BackupFault::Incomplete if file.is_none() => return Ok(has_requests),
         _ if policy == DamagePolicy::Salvage => return Ok(has_requests),
@@ -159,14 +159,25 @@ fn find_first_error(input: impl BufRead) -> FirstPass {
                                restored. Nothing was done; remove that line";
                 break Some(InputError::Other(Error::Fatal(message.into())));
             }
-            Ok(Some(InputItem::BackupData(_) | InputItem::Request(_))) => has_intact_data = true,
+            Ok(Some(InputItem::BackupData(requests))) => has_intact_data |= has_key(&requests),
+            Ok(Some(InputItem::Request(_))) => has_intact_data = true,
             Ok(Some(_)) => {}
             Ok(None) => break None,
             Err(error) => break Some(error),
         }
     };
+
     let subject = name_subject(&reader);
-    FirstPass { has_requests: reader.has_seen_requests(), has_intact_data, subject, error }
+    let has_requests = reader.has_seen_requests();
+    if matches!(error, Some(InputError::Backup(BackupFault::Truncated(_)))) {
+        has_intact_data |= has_key(&reader.into_unverified());
+    }
+    FirstPass { has_requests, has_intact_data, subject, error }
+}
+
+/// Returns whether some `requests` of a backup write a key, and do not only select a database.
+fn has_key(requests: &[OwnedRequest]) -> bool {
+    requests.iter().any(|request| request[0] == b"SET")
 }
 
 /// Returns what to blame for a fault at the position of `reader`. A bulk load is no backup.
@@ -271,7 +282,7 @@ impl<'a> Script<'a> {
             let unverified = reader.into_unverified();
             if policy == DamagePolicy::Salvage {
                 self.restore.add_backup_data(self.client, unverified)?;
-            } else if !unverified.is_empty() {
+            } else if has_key(&unverified) {
                 consequence += "; to restore the last ones without a checksum, pass --salvage";
             }
         }
