@@ -21,15 +21,16 @@ use crate::base::error::Result;
 use crate::client::{Client, Response};
 use crate::tools::common::server_info::{is_ok, request_ok};
 
-/// On a server that never evicts, a group of up to this many values may take [`GROUP_BYTES_MAX`].
-const SHORT_GROUP_KEYS: usize = 100;
+/// A group with more keys than this is *crowded*, and has a lower limit on its bytes.
+const ORDINARY_GROUP_KEYS_MAX: usize = 100;
 
 /// Only a single value may exceed this size. The group is in the memory of both the server and the
 /// export, and sending this much takes far longer than a round trip.
 const GROUP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// A longer group stays within this size. It saves little, and Redis may limit its replies.
-const LONG_GROUP_BYTES_MAX: u64 = 256 * 1024;
+/// The limit for a crowded group. Adding keys to such a group saves few round trips, and is not
+/// worth the risk of exceeding a limit that Redis has on its replies.
+const CROWDED_GROUP_BYTES_MAX: u64 = 256 * 1024;
 
 /// How many bytes to ask a cache for even if it is full. Redis has a buffer of this size for each
 /// client anyway.
@@ -49,9 +50,10 @@ const OVERHEAD_BYTES_PER_KEY: u64 = 128;
 /// The limits for one page and its groups.
 pub(super) struct ReadLimits {
     pub(super) page_keys_max: usize,
-    /// The limit for a group of up to [`SHORT_GROUP_KEYS`] keys.
-    short_group_bytes_max: u64,
-    long_group_bytes_max: u64,
+    /// The limit for a group of up to [`ORDINARY_GROUP_KEYS_MAX`] keys.
+    group_bytes_max: u64,
+    /// The limit for a group with more keys.
+    crowded_group_bytes_max: u64,
 }
 
 impl ReadLimits {
@@ -60,8 +62,8 @@ impl ReadLimits {
         let Some(free_bytes) = room_before_eviction else {
             return ReadLimits {
                 page_keys_max: PAGE_KEYS_MAX,
-                short_group_bytes_max: GROUP_BYTES_MAX,
-                long_group_bytes_max: LONG_GROUP_BYTES_MAX,
+                group_bytes_max: GROUP_BYTES_MAX,
+                crowded_group_bytes_max: CROWDED_GROUP_BYTES_MAX,
             };
         };
 
@@ -71,8 +73,8 @@ impl ReadLimits {
         ReadLimits {
             // A list of keys is a reply too.
             page_keys_max: if is_short_of_memory { SHORT_PAGE_KEYS } else { PAGE_KEYS_MAX },
-            short_group_bytes_max: group_bytes_max,
-            long_group_bytes_max: group_bytes_max,
+            group_bytes_max,
+            crowded_group_bytes_max: group_bytes_max,
         }
     }
 
@@ -106,15 +108,16 @@ impl ReadLimits {
                 Response::Integer(bytes @ 0..) => bytes.unsigned_abs(),
                 // A key that is not a string gets the same short error when it is read.
                 Response::Error(code, _) if code == "WRONGTYPE" => 0,
-                // A value of unknown size may be large.
-                _ => self.long_group_bytes_max,
+                // A value of unknown size may be large, so it counts as a whole crowded group. That
+                // allows 15 such values within `GROUP_BYTES_MAX`, and one at a time from a cache.
+                _ => self.crowded_group_bytes_max,
             };
             let bytes = OVERHEAD_BYTES_PER_KEY + keys[index].len() as u64 + value_bytes;
 
             let group_len = index - group_start;
-            let is_short = group_len < SHORT_GROUP_KEYS;
+            let is_crowded = group_len >= ORDINARY_GROUP_KEYS_MAX;
             let bytes_max =
-                if is_short { self.short_group_bytes_max } else { self.long_group_bytes_max };
+                if is_crowded { self.crowded_group_bytes_max } else { self.group_bytes_max };
             if group_len > 0 && group_bytes.saturating_add(bytes) > bytes_max {
                 groups.push(&keys[group_start..index]);
                 group_start = index;
