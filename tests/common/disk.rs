@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{Node, Output, Server, assert_like, command_from, have, kvstore, run, skip};
+use super::{Node, Output, Server, assert_like, command_from, have, have_privilege, kvstore, run};
 
 /// Starts a server on the data directory `directory`.
 pub fn start(directory: &Path, options: &[&str]) -> Server {
@@ -89,7 +89,7 @@ pub struct Tmpfs {
 
 impl Tmpfs {
     /// Mounts a file system of `mib` MiB. If that fails, usually because the test does not run as
-    /// root, reports a [`skip`] and returns `None`.
+    /// root, reports a skip and returns `None`.
     pub fn mount(mib: u32) -> Option<Tmpfs> {
         if !have("mount", "mount") {
             return None;
@@ -97,9 +97,7 @@ impl Tmpfs {
 
         let mount_point = TempDir::new().expect("create the mount point");
         let mut command = command_from(format!("mount -t tmpfs -o size={mib}m none"));
-        let output = run(command.arg(mount_point.path()), "");
-        if output.code != Some(0) {
-            skip(&format!("no tmpfs can be mounted: {}", output.stderr.trim()));
+        if !have_privilege("mount a tmpfs", command.arg(mount_point.path())) {
             return None;
         }
 

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{Server, have, skip};
+use super::{Server, have, have_privilege};
 
 /// The number of /30 subnets that client links choose from. They all fit in 198.19.0.0/16.
 const CLIENT_SUBNETS: usize = 16_000;
@@ -57,7 +57,7 @@ impl ClientLink {
 
 impl Network {
     /// Creates a network of at most eight machines. If that fails, usually because the test does
-    /// not run as root, reports a [`skip`] and returns `None`.
+    /// not run as root, reports a skip and returns `None`.
     pub fn create(machine_count: usize) -> Option<Network> {
         static NETWORKS_CREATED: AtomicUsize = AtomicUsize::new(0);
 
@@ -82,19 +82,17 @@ impl Network {
 
         let is_created =
             network.add_bridge() && (0..machine_count).all(|index| network.add_machine(index));
-        if !is_created {
-            skip("partitions in a virtual network need root");
-            return None;
-        }
-        Some(network)
+        is_created.then_some(network)
     }
 
     /// Creates the bridge in a namespace of its own. Returns whether that succeeded.
     fn add_bridge(&self) -> bool {
         let switch = self.switch_namespace();
-        run_ip(&format!("netns add {switch}"))
-            && run_ip(&format!("-n {switch} link add name bridge type bridge"))
-            && run_ip(&format!("-n {switch} link set bridge up"))
+        set_up_with_ip(&[
+            format!("netns add {switch}"),
+            format!("-n {switch} link add name bridge type bridge"),
+            format!("-n {switch} link set bridge up"),
+        ])
     }
 
     /// Creates a machine and its two links. Returns whether that succeeded.
@@ -120,7 +118,7 @@ impl Network {
             format!("-n {machine} address add {machine_ip}/30 dev door"),
             format!("-n {machine} link set door up"),
         ];
-        commands.iter().all(|command| run_ip(command))
+        set_up_with_ip(&commands)
     }
 
     /// Returns the number of machines.
@@ -207,6 +205,14 @@ impl Drop for Network {
 /// Returns the IP address at which the other machines reach machine `index`.
 pub fn host(index: usize) -> String {
     format!("198.18.0.{}", index + 1)
+}
+
+/// Runs `ip` with each of `commands`, and returns whether all have succeeded. Reports a skip at the
+/// first that fails.
+fn set_up_with_ip(commands: &[String]) -> bool {
+    commands.iter().all(|args| {
+        have_privilege("create a virtual network", Command::new("ip").args(args.split(' ')))
+    })
 }
 
 /// Runs `ip` with these space-separated arguments, and returns whether it succeeded.

@@ -1,4 +1,4 @@
-//! Checks for the third-party programs and libraries that some tests need.
+//! Checks for the third-party programs, libraries and privileges that some tests need.
 //!
 //! A developer without Ruby should still be able to run the tests, so a test that needs Ruby begins
 //! with `require!(have("ruby", "ruby"))`. If the program is missing, the test prints `SKIPPED` and
@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{clients_folder, python, run, skip};
+use super::{ChildGuard, clients_folder, command_from, python, run, skip};
 
 /// Returns whether `program` is on the `PATH`. If not, reports a [`skip`] that names the Debian
 /// package to install.
@@ -23,6 +23,49 @@ pub fn have(program: &str, package: &str) -> bool {
 pub(super) fn is_on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
+/// Runs `probe`, which needs the privilege to do `action`, and returns whether it has succeeded. If
+/// not, reports a [`skip`].
+///
+/// Only trying can tell. Root in a container lacks many privileges, an ordinary user has some, and
+/// each system words its refusal differently.
+pub fn have_privilege(action: &str, probe: &mut Command) -> bool {
+    let output = run(probe, "");
+    let has_succeeded = output.code == Some(0);
+    if !has_succeeded {
+        let refusal = output.stderr.lines().next().unwrap_or_default();
+        skip(&format!("this user may not {action}: {refusal}"));
+    }
+    has_succeeded
+}
+
+/// Returns whether `unshare -rn` gives a command a working network of its own. If not, reports a
+/// [`skip`].
+pub fn have_network_namespace() -> bool {
+    let mut probe = command_from("unshare -rn ip link set lo up");
+    have("unshare", "util-linux")
+        && have("ip", "iproute2")
+        && have_privilege("create a network namespace", &mut probe)
+}
+
+/// Returns whether `strace` can trace a program that it starts. If not, reports a [`skip`].
+pub fn have_strace() -> bool {
+    let mut probe = command_from("strace -o /dev/null true");
+    have("strace", "strace") && have_privilege("trace a process", &mut probe)
+}
+
+/// Returns whether `strace -p` can attach to a running process, which Ubuntu allows only to root.
+/// If not, reports a [`skip`].
+pub fn have_strace_for_running_processes() -> bool {
+    if !have("strace", "strace") {
+        return false;
+    }
+
+    // `strace` runs for as long as its target does, so it kills the target at its next system call.
+    let target = ChildGuard(command_from("sleep 60").spawn().expect("start a process"));
+    let mut probe = command_from("strace -o /dev/null -e inject=all:signal=KILL -p");
+    have_privilege("trace a running process", probe.arg(target.0.id().to_string()))
 }
 
 /// Returns whether Linux's `/proc` exists. If not, reports a [`skip`] that names the `measurement`

@@ -7,12 +7,14 @@ use std::{fs, thread};
 
 use tempfile::NamedTempFile;
 
-use crate::common::{Server, binary, command_from, encode_pipeline, have, require, wait_until};
+use crate::common::{
+    Server, binary, command_from, encode_pipeline, have_strace, require, wait_until,
+};
 
 /// With a system call for each reply, pipelining would save the server little work.
 #[test]
 fn all_requests_of_a_read_are_answered_with_one_write() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     const PIPELINE_LEN: usize = 100;
     const WARM_UP_ROUNDS: usize = 4;
     let traced = TracedServer::start();
@@ -35,7 +37,7 @@ fn all_requests_of_a_read_are_answered_with_one_write() {
 /// If threads kept polling their sockets, idle connections would take CPU time from busy ones.
 #[test]
 fn an_idle_connection_costs_no_system_calls() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     const IDLE_TIME: Duration = Duration::from_millis(500);
     // One read gets the request. The thread then polls at most 16 times, and blocks in a last read.
     const READS_MAX: usize = 1 + 16 + 1;

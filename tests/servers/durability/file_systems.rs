@@ -11,14 +11,15 @@ use tempfile::TempDir;
 
 use super::sample_data::create_sample_directory;
 use crate::common::{
-    Server, assert_has, assert_lacks_message, binary, command_from, have, require, run, shell_quote,
+    Server, assert_has, assert_lacks_message, binary, command_from, have_strace, require, run,
+    shell_quote,
 };
 
 /// On macOS, an SMB share or an exFAT drive refuses the call that `std` uses, but accepts a plain
 /// `fsync`.
 #[test]
 fn a_plain_fsync_replaces_an_unsupported_one() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
 
     for error in ["EOPNOTSUPP", "ENOTTY"] {
         let directory = TempDir::new().unwrap();
@@ -33,7 +34,7 @@ fn a_plain_fsync_replaces_an_unsupported_one() {
 /// A node that ignored the error would promise to survive a power loss, and could not.
 #[test]
 fn only_fsync_never_works_where_a_file_cannot_be_fsynced() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     let directory = TempDir::new().unwrap();
     let fault = "-e inject=fsync,fdatasync:error=EOPNOTSUPP";
 
@@ -49,7 +50,7 @@ fn only_fsync_never_works_where_a_file_cannot_be_fsynced() {
 /// The shared folders of VirtualBox, for example, fail the fsync of a directory with `EINVAL`.
 #[test]
 fn fsync_never_works_where_a_directory_cannot_be_fsynced() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     let parent = TempDir::new().unwrap();
     let directory = parent.path().join("data");
     let fault = format!(
@@ -67,7 +68,7 @@ fn fsync_never_works_where_a_directory_cannot_be_fsynced() {
 /// On Windows, an ordinary user may create `C:\data`, but may not open `C:\` to fsync it.
 #[test]
 fn a_directory_can_be_created_in_a_parent_that_cannot_be_opened() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     let parent = TempDir::new().unwrap();
     let fault = format!("-e inject=openat:error=EACCES {}", limit_to(parent.path()));
 
@@ -79,7 +80,7 @@ fn a_directory_can_be_created_in_a_parent_that_cannot_be_opened() {
 /// The usual advice for an unusable directory is to make it writable, which would not help here.
 #[test]
 fn missing_fsync_or_flock_support_is_reported() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
 
     for (call, error, reason) in
         [("fsync", "EINVAL", "cannot fsync a directory"), ("flock", "ENOLCK", "cannot lock a file")]
@@ -99,7 +100,7 @@ fn missing_fsync_or_flock_support_is_reported() {
 /// the lock file for writing, although it writes nothing.
 #[test]
 fn check_works_on_nfs() {
-    require!(have("strace", "strace"));
+    require!(have_strace());
     let directory = create_sample_directory();
 
     let mut command = trace_directory_and_lock("-e trace=openat", directory.path());

@@ -13,7 +13,8 @@ use super::sample_data::{
 };
 use crate::common::{
     ChildGuard, MIB, Node, RawConnection, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, disk,
-    encode_pipeline, have, http, is_like, kvstore, require, wait_until, wait_until_ready,
+    encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, require,
+    wait_until, wait_until_ready,
 };
 
 /// A node that carried on in memory would acknowledge writes that a restart loses. A node that
@@ -157,7 +158,7 @@ fn a_disk_of_three_times_the_live_data_is_enough_full_size() {
 fn a_hanging_disk_makes_the_node_unready() {
     const FSYNC_DELAY_MICROS: u32 = 8_000_000;
 
-    require!(have("strace", "strace"));
+    require!(have_strace_for_running_processes());
     let server = Node::disk().start();
 
     let mut command = command_from(format!(
@@ -165,10 +166,11 @@ fn a_hanging_disk_makes_the_node_unready() {
          -e inject=fdatasync:delay_enter={FSYNC_DELAY_MICROS} -p {}",
         server.pid()
     ));
-    let strace = ChildGuard(command.spawn().unwrap());
+    let mut strace = ChildGuard(command.spawn().unwrap());
 
     // An idle node does not use its disk, so keep writing.
     wait_until("the node notices that its disk hangs", || {
+        assert_eq!(strace.0.try_wait().unwrap(), None, "strace has exited");
         server.connect().set("k", "v");
         let response = http::get(&server, "/readyz");
         response.status == 503 && response.text().contains("the disk has not responded")

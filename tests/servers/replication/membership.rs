@@ -6,9 +6,9 @@
 
 use crate::common::{
     FAULT_INJECTION, NIL, Node, RawConnection, WAIT_TIMEOUT, assert_has, assert_like, assert_ok,
-    binary, command_from, encode_pipeline, folder_with_scripts, free_port, have, http, in_threads,
-    peer_row, query, readiness, replication_field, replication_number, require, run, skip,
-    start_in_memory, start_in_process, start_linked, start_slow_proxy, temp_file_with,
+    binary, command_from, encode_pipeline, folder_with_scripts, free_port, have_network_namespace,
+    http, in_threads, peer_row, query, readiness, replication_field, replication_number, require,
+    run, start_in_memory, start_in_process, start_linked, start_slow_proxy, temp_file_with,
     wait_for_peer_row, wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value,
     wait_until, wait_until_linked, wait_until_not_ready, wait_until_ready,
 };
@@ -48,7 +48,7 @@ fn duplicate_seeds_and_a_seed_for_the_node_itself_yield_one_peer() {
 /// node is listening, as after a restart, it joins that node.
 #[test]
 fn the_server_script_uses_a_running_local_node_as_its_seed() {
-    require!(have("unshare", "util-linux") && have("ip", "iproute2"));
+    require!(have_network_namespace());
     let scripts = folder_with_scripts();
 
     // The script's ports are fixed, so run it in a network namespace. `$0` is the script, and `$1`
@@ -61,10 +61,6 @@ fn the_server_script_uses_a_running_local_node_as_its_seed() {
     let mut command = command_from(format!("timeout 20 unshare -rn bash -c '{steps}'"));
     command.arg(scripts.path().join("run_server.sh")).arg(binary());
     let output = run(&mut command, "");
-    if output.stderr.contains("unshare failed") {
-        skip("this user may not create a network namespace");
-        return;
-    }
 
     let announcement = "Starting node on port 8080, one cluster with localhost:8082\n";
     assert!(output.stdout.starts_with(announcement), "{output:?}");

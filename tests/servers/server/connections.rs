@@ -3,7 +3,7 @@
 
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use super::authentication::connect_and_authenticate;
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_like, binary, command_from, count_descriptors,
-    cpu_time, encode_pipeline, have, have_proc, require, resident_bytes, run, serve_in_process,
-    skip, start_and_connect, wait_until,
+    cpu_time, encode_pipeline, have, have_privilege, have_proc, require, resident_bytes, run,
+    serve_in_process, start_and_connect, wait_until,
 };
 
 /// A full server still serves a monitoring request, because it would otherwise look dead.
@@ -280,14 +280,13 @@ fn a_failed_thread_spawn_closes_only_its_connection() {
 
     require!(have("setpriv", "util-linux") && have("prlimit", "util-linux"));
     require!(have_proc("resources"));
-    if fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return skip("only root can start a server as another user");
-    }
 
     // The limit on threads is per user, and does not apply to root. So the server runs as an unused
     // user, from a copy of the binary that this user can read.
     let user_id = 50_000 + std::process::id() % 10_000;
     let as_user = format!("setpriv --reuid {user_id} --clear-groups");
+    require!(have_privilege("become another user", command_from(&as_user).arg("true")));
+
     let directory = TempDir::new().unwrap();
     let program = directory.path().join("kvstore");
     fs::copy(binary(), &program).unwrap();

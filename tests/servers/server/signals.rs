@@ -11,9 +11,9 @@ use tempfile::TempDir;
 
 use crate::common::{
     ChildGuard, Node, RaftCluster, RawConnection, Server, assert_lacks_message, assert_like,
-    binary, command_from, free_ports, have, kvstore, lines_of, put_all, query, replication_field,
-    replication_number, require, run, signal, skip, spawn, start_in_memory, start_linked,
-    wait_for_reply, wait_until, wait_until_ready,
+    binary, command_from, free_ports, have, have_privilege, kvstore, lines_of, put_all, query,
+    replication_field, replication_number, require, run, signal, spawn, start_in_memory,
+    start_linked, wait_for_reply, wait_until, wait_until_ready,
 };
 
 /// A part of the line that a server logs when it has received the first signal.
@@ -222,9 +222,7 @@ fn sigterm_stops_a_server_that_is_pid_1() {
     const IN_PID_NAMESPACE: &str = "unshare --map-root-user --pid --fork --kill-child";
 
     require!(have("unshare", "util-linux"));
-    if run(command_from(IN_PID_NAMESPACE).arg("true"), "").code != Some(0) {
-        return skip("this user cannot create a PID namespace");
-    }
+    require!(have_privilege("create a PID namespace", command_from(IN_PID_NAMESPACE).arg("true")));
 
     let mut command = command_from(IN_PID_NAMESPACE);
     command.arg(binary()).args(["server", "0"]);

@@ -28,8 +28,8 @@ use serde_json::{Value, json};
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::{
-    RawConnection, Server, assert_has, binary, command_from, have, http, kvstore, require, run,
-    run_client, signal, skip, temp_file_with, wait_until,
+    RawConnection, Server, assert_has, binary, command_from, have_network_namespace, http, kvstore,
+    require, run, run_client, signal, temp_file_with, wait_until,
 };
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
@@ -74,7 +74,7 @@ fn assert_a_restart_is_refused_while_the_port_is_taken(demo: &RunningDemo, port:
 #[test]
 #[ignore = "starts three nodes"]
 fn without_a_port_the_demo_moves_to_free_ones_in_ci() {
-    require!(have("unshare", "util-linux") && have("ip", "iproute2"));
+    require!(have_network_namespace());
 
     // `$0` is the binary. A lone server takes the last of the three default ports.
     let steps = "ip link set lo up; \"$0\" server 8082 >&2 & \
@@ -85,10 +85,6 @@ fn without_a_port_the_demo_moves_to_free_ones_in_ci() {
                  kill $(jobs -p); wait";
     let mut command = command_from(format!("timeout 50 unshare -rn bash -c '{steps}'"));
     let output = run(command.arg(binary()), "");
-    if output.stderr.contains("unshare failed") {
-        skip("this user may not create a network namespace");
-        return;
-    }
 
     assert_has(&output.stdout, "OK\n");
 }
