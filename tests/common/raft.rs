@@ -19,8 +19,8 @@ use kvstore::client::{Client, SILENCE_TIMEOUT};
 
 use super::network::Network;
 use super::{
-    Node, Tmpfs, format_reply, poll, query, replication_field, replication_number, split_byte_args,
-    wait_until, wait_until_ready,
+    Node, RawConnection, Tmpfs, format_reply, poll, replication_field, replication_number,
+    split_byte_args, wait_until, wait_until_ready,
 };
 
 /// An election timeout that keeps failovers short. On a busy machine, the leader may step down at
@@ -199,18 +199,25 @@ impl RaftCluster {
     }
 }
 
-/// Sends `PEER FORGET` to a Raft node until the member at `address` is removed.
+/// Sends `PEER FORGET` to a Raft node until the member with this address or id is removed.
 #[track_caller]
-pub fn remove_member(node: &Node, address: &str) {
+pub fn remove_member(node: &Node, address_or_id: &str) {
+    repeat_forget(&mut node.connect(), &format!("PEER FORGET {address_or_id}"));
+}
+
+/// Repeats a `PEER FORGET` until it has taken effect. The command is not idempotent, so waiting for
+/// an `OK` would not do.
+#[track_caller]
+pub fn repeat_forget(connection: &mut RawConnection, command: &str) {
     let mut may_have_succeeded = false;
 
-    wait_until(&format!("{address} is removed"), || {
-        let reply = query(node, &format!("PEER FORGET {address}"));
+    wait_until(&format!("{command} takes effect"), || {
+        let reply = connection.query(command);
 
         // An attempt with an unknown outcome may have removed the member, which the next attempt
         // then cannot find.
         may_have_succeeded |= reply.contains("outcome unknown");
-        reply == "OK" || (may_have_succeeded && reply.contains("no member is"))
+        reply == "+OK" || (may_have_succeeded && reply.contains("no member is"))
     });
 }
 

@@ -12,7 +12,7 @@ use kvstore::server::NodeServer;
 
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, free_port, listen, never_reply,
-    open_node, replication_number, wait_for_peers, wait_for_reply, wait_until,
+    open_node, repeat_forget, replication_number, wait_for_peers, wait_for_reply, wait_until,
     wait_until_not_ready, wait_until_ready,
 };
 
@@ -133,7 +133,7 @@ fn a_member_that_returns_is_not_waited_for_at_an_address_that_hangs() {
 
     // The first node runs inside this process, and must not keep dialing the second's port.
     let forget = format!("PEER FORGET {}", cluster[1].address());
-    wait_until("the second node is removed", || connection.query(&forget) == "+OK");
+    repeat_forget(&mut connection, &forget);
     first.node.stop.request();
     first.stop().expect("stop the first node");
 }

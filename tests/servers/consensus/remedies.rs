@@ -21,8 +21,9 @@ use std::path::PathBuf;
 
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, assert_has, assert_ok, find_forget_command, free_port,
-    kvstore, poll, query, readiness, recommended_seed, remove_member, replication_field, run,
-    wait_for_peers, wait_for_reply, wait_for_text, wait_until_not_ready, wait_until_ready,
+    kvstore, poll, query, readiness, recommended_seed, remove_member, repeat_forget,
+    replication_field, run, wait_for_peers, wait_for_reply, wait_for_text, wait_until_not_ready,
+    wait_until_ready,
 };
 
 /// All three nodes run, but one more failure would stop the cluster.
@@ -45,7 +46,7 @@ fn every_message_about_a_replaced_voter_names_the_command_that_removes_it() {
     let by_address = format!("PEER FORGET {}", node.address());
     wait_for_text(&command, || query(node, &by_address));
 
-    wait_for_reply(node, &command, "OK");
+    repeat_forget(&mut node.connect(), &command);
     cluster.wait_until_ready();
 }
 
@@ -66,7 +67,7 @@ fn a_learner_names_the_dead_voter_that_keeps_it_from_voting() {
     let new_node = new_node.start();
 
     wait_until_not_ready(&new_node, &command);
-    wait_for_reply(&new_node, &command, "OK");
+    repeat_forget(&mut new_node.connect(), &command);
     wait_until_ready(&new_node);
 }
 
@@ -217,7 +218,7 @@ fn a_member_with_a_corrupt_segment_is_removed_and_rejoins() {
     assert_has(&advice, "an empty --data-dir and the --peer address of a member");
     let command = find_forget_command(&advice).expect("the advice names the node's id");
 
-    wait_for_reply(&cluster[1], &command, "OK");
+    repeat_forget(&mut cluster[1].connect(), &command);
     cluster[0].seeds = vec![cluster[1].address()];
     cluster[0].restart_empty();
     cluster.wait_until_ready();
@@ -308,7 +309,7 @@ pub(super) fn rejoin_empty(cluster: &mut RaftCluster, index: usize) {
     node.restart_empty();
 
     let command = poll("the node names its old id", || find_forget_command(&readiness(&*node)));
-    remove_member(node, command.trim_start_matches("PEER FORGET "));
+    repeat_forget(&mut node.connect(), &command);
     cluster.wait_until_ready();
 }
 

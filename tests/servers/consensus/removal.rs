@@ -62,11 +62,11 @@ fn a_running_follower_and_a_running_leader_are_removed_but_not_the_last_voter() 
     let last = &cluster[(leader_index + 3) % 4];
 
     // A follower removes itself. Its address in the log has the host `localhost`.
-    assert_ok(first, &format!("PEER FORGET 127.0.0.1:{}", first.port));
+    first.connect().check(&format!("PEER FORGET 127.0.0.1:{} -> +OK", first.port));
     cluster.wait_for_voters(3);
 
     // A follower removes the leader, and the remaining two elect a new one.
-    assert_ok(second, &format!("PEER FORGET {}", leader.address()));
+    second.connect().check(&format!("PEER FORGET {} -> +OK", leader.address()));
     assert_ok(second, "SET k v");
 
     // The cluster shrinks to one node, but no further.
@@ -111,7 +111,7 @@ fn two_members_at_one_address_are_distinguished_by_their_ids() {
 fn a_removed_leader_owns_no_hash_slots() {
     let mut cluster = RaftCluster::start(3, &["--redis-cluster"]);
     let leader = cluster.leader();
-    assert_ok(&cluster[leader], &format!("PEER FORGET {}", cluster[leader].address()));
+    remove_member(&cluster[leader], &cluster[leader].address());
 
     // The last node cannot win an election alone, so it knows no later leader than the removed one.
     cluster[(leader + 1) % 3].kill();
