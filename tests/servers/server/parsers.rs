@@ -3,7 +3,7 @@
 //!
 //! TCP delivers a stream of bytes, so a request may arrive in any number of reads.
 
-use std::time::Instant;
+use std::time::Duration;
 
 use kvstore::client::encode_request;
 use kvstore::command::{DataCommand, ParsedCommand};
@@ -15,7 +15,7 @@ use proptest::prelude::{ProptestConfig, Strategy, any};
 use proptest::sample::{Index, select};
 use proptest::{prop_assert, prop_assert_eq, prop_oneof, proptest};
 
-use crate::common::assert_within;
+use crate::common::measure_processor_time;
 
 proptest! {
     #![proptest_config(ProptestConfig {
@@ -118,25 +118,26 @@ fn many_small_reads_do_not_take_quadratic_time() {
         array.extend_from_slice(format!("$7\r\nkey{number:04}\r\n").as_bytes());
     }
     let partial_line = format!("PUT k {}", "v".repeat(1_000_000)).into_bytes();
-    let started_at = Instant::now();
 
-    // The array arrives byte by byte.
-    let mut resp_parser = resp::Parser::default();
-    for len in 1..array.len() {
-        let request_len = resp_parser.parse(&array[..len], &limits).unwrap();
-        assert_eq!(request_len, None);
-    }
-    let request_len = resp_parser.parse(&array, &limits).unwrap();
-    assert_eq!(request_len, Some(array.len()));
+    let elapsed = measure_processor_time(|| {
+        // The array arrives byte by byte.
+        let mut resp_parser = resp::Parser::default();
+        for len in 1..array.len() {
+            let request_len = resp_parser.parse(&array[..len], &limits).unwrap();
+            assert_eq!(request_len, None);
+        }
+        let request_len = resp_parser.parse(&array, &limits).unwrap();
+        assert_eq!(request_len, Some(array.len()));
 
-    // The line arrives in pieces of 100 bytes.
-    let mut line_parser = line::Parser::default();
-    for len in (1..partial_line.len()).step_by(100) {
-        let line_len = line_parser.find_line(&partial_line[..len], &limits).unwrap();
-        assert_eq!(line_len, None);
-    }
+        // The line arrives in pieces of 100 bytes.
+        let mut line_parser = line::Parser::default();
+        for len in (1..partial_line.len()).step_by(100) {
+            let line_len = line_parser.find_line(&partial_line[..len], &limits).unwrap();
+            assert_eq!(line_len, None);
+        }
+    });
 
-    assert_within(20, started_at);
+    assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
 }
 
 /// Generates one to four valid writes, either all in RESP or all as lines.

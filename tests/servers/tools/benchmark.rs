@@ -3,7 +3,7 @@
 
 use std::process::{Child, Command};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -14,13 +14,18 @@ use crate::common::{
 
 #[test]
 fn a_bench_writes_its_keys_and_reports_what_it_measured() {
-    // Low enough for a debug build on a busy machine.
-    const REQUESTS_PER_SECOND_MIN: f64 = 100.0;
+    // The server also counts commands such as `AUTH`.
+    const OTHER_COMMANDS_MAX: f64 = 20.0;
+    // The table has two rates, each rounded to a whole number.
+    const ROUNDING_ERROR_MAX: f64 = 1.0;
+    const KEY_COUNT: f64 = 500.0;
 
     let server = Server::with_password("secret", &[]);
     let options = "--seconds 1 --keys 500 --connections 3 --pipeline 7 --reads 30";
 
+    let started_at = Instant::now();
     let table = run(bench(&server, options).env("KVSTORE_PASSWORD", "secret"), "").success();
+    let seconds_max = started_at.elapsed().as_secs_f64();
 
     let load = "3 connections, pipeline 7, values of 64 bytes, 500 keys, 30% reads, closed loop";
     assert_like(&table, format!("{load}, 1 x 1 s\n…"));
@@ -28,7 +33,6 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
     let reads = find_row(&table, &server.address(), "GET");
     let writes = find_row(&table, &server.address(), "SET");
     for row in [&reads, &writes] {
-        assert!(row.requests_per_second > REQUESTS_PER_SECOND_MIN, "{table}");
         assert!([row.p50_us, row.p99_us, row.p999_us, row.max_us].is_sorted(), "{table}");
     }
 
@@ -36,7 +40,12 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
     let read_share = reads.requests_per_second / total;
     assert!((0.2..0.4).contains(&read_share), "{read_share} of the requests were reads");
 
-    server.connect().check("AUTH secret; DBSIZE; STRLEN key:000000000499 -> +OK; :500; :64");
+    // The round has taken at least its one second, and at most as long as the whole process.
+    let mut connection = server.connect();
+    connection.check("AUTH secret; DBSIZE; STRLEN key:000000000499 -> +OK; :500; :64");
+    let request_count = connection.info_number("total_commands_processed") as f64 - KEY_COUNT;
+    let rate_min = (request_count - OTHER_COMMANDS_MAX) / seconds_max - ROUNDING_ERROR_MAX;
+    assert!((rate_min..=request_count).contains(&total), "{request_count} requests: {table}");
 }
 
 const FIXED_RATE_OPTIONS: &str = "--seconds 4 --keys 10 --connections 2 --rate 100 --reads 100";
