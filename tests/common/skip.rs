@@ -5,7 +5,7 @@ use std::thread;
 
 /// Reports that the current test skips a check. Panics in CI, where every check must run.
 ///
-/// `.ci/run` reads these reports from its run on a bare machine, and runs those tests again.
+/// `.ci/bare` reads these reports from its run on a bare machine, and CI runs those tests again.
 pub fn skip(reason: &str) {
     assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "in CI every check must run: {reason}");
 
