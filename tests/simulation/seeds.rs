@@ -103,7 +103,9 @@ pub fn run_new_seeds(simulate: Simulate) {
     while started_at.elapsed() < NEW_SEEDS_DURATION {
         run_seeds_or_panic(next_seed..next_seed + SEEDS_PER_BATCH, simulate);
         next_seed += SEEDS_PER_BATCH;
-        println!("seeds {first_seed} to {} passed", next_seed - 1);
+
+        // `.ci/run` reads the count from this line.
+        println!("{} seeds have passed, from {first_seed} on", next_seed - first_seed);
     }
 }
 
