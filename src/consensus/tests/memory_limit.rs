@@ -102,6 +102,21 @@ fn a_refusal_does_not_wait_for_a_write_that_only_sets_an_expiry() {
 }
 
 #[test]
+fn a_write_still_waits_for_a_delete_if_an_expiry_is_set_in_between() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let (node, mut state) = fill_and_execute(&leader, Operation::delete(b"old"));
+    node.execute(&set_expiry_of_old(Expiry::After(60_000)), &mut state).expect("accepted");
+
+    let client = TestClient::spawn(&leader, move |_| {
+        node.execute(&Operation::put(b"new", &VALUE), &mut state).map(drop)
+    });
+    assert!(client.is_held_back(), "the write has not waited for the delete");
+    commit_all(&leader, &mut link);
+
+    client.result().expect("the delete has made room");
+}
+
+#[test]
 fn a_write_can_use_the_room_of_any_write_that_frees_memory() {
     let operations = [
         set_expiry_of_old(Expiry::After(0)),

@@ -213,6 +213,17 @@ fn a_long_reply_is_delivered_and_defers_the_next_script() {
     assert_eq!(scene.commit_and_read_key(), None);
 }
 
+#[test]
+fn replies_that_are_too_long_only_together_defer_the_next_script() {
+    let scene = Scene::start();
+    let half_of_limit = "local text = 'x' for i = 1, 19 do text = text .. text end return text";
+
+    let reply = scene.forward(&[script(half_of_limit), script(half_of_limit), script(INCREMENT)]);
+
+    assert!(reply.results[1].size_bytes() > FORWARD_BYTES_MAX / 2);
+    assert_eq!(reply.results[2], ScriptOutcome::Deferred.into_result());
+}
+
 /// The follower has told its client that the outcome is unknown. That client may have read through
 /// the new leader since, found nothing, and repeated its request.
 #[test]
@@ -285,6 +296,18 @@ fn a_script_reads_nothing_once_its_leader_receives_a_state_transfer() {
     });
 
     assert_eq!(reply.expect("the node replies").results, [OpResult::Null]);
+}
+
+/// A rate limiter's counter would otherwise never start a new window.
+#[test]
+fn a_script_keeps_the_expiry_of_a_value_that_it_increments() {
+    let scene = Scene::start();
+    let set_with_expiry = "return redis.call('SET', 'k', 1, 'EX', 3600)";
+    let has_expiry = "return redis.call('TTL', 'k') > 0";
+
+    let reply = scene.forward(&[script(set_with_expiry), script(INCREMENT), script(has_expiry)]);
+
+    assert_eq!(reply.results, [appended("+OK"), appended(":2"), appended(":1")]);
 }
 
 #[test]

@@ -92,6 +92,24 @@ fn idle_clients_stay_unless_there_is_an_idle_timeout() {
     without_timeout.assert_reply("PING\n", "PONG\n");
 }
 
+/// After a second without input, a connection frees its large buffers.
+#[test]
+fn a_pause_after_a_large_value_loses_neither_a_partial_request_nor_the_connection() {
+    const PAUSE: Duration = Duration::from_millis(1_500);
+
+    let (server, mut between_requests) = start_and_connect(&["--idle-timeout", "100"]);
+    let mut within_request = server.connect();
+    let value = vec![b'v'; 100_000];
+    between_requests.set("page", &value);
+    within_request.set("page", &value);
+
+    within_request.send("*3\r\n$3\r\nSET\r\n$4\r\nname\r\n$5\r\nDy");
+    thread::sleep(PAUSE);
+
+    within_request.assert_reply("lan\r\n", "+OK\r\n");
+    between_requests.expect_value("name", b"Dylan");
+}
+
 #[test]
 fn a_stalled_request_times_out_but_a_slow_one_does_not() {
     const TIMEOUT: Duration = Duration::from_millis(400);
