@@ -16,9 +16,8 @@ use crate::base::metrics;
 use crate::client::Client;
 use crate::config::{Configuration, FsyncPolicy};
 use crate::node::Node;
+use crate::node::expiry::tests::{key_with_late_removal, postpone_removal};
 use crate::node::status::PeerCommand;
-use crate::store::digest::{key_hash, shard_of};
-use crate::store::tests::fill_and_search_first_shard;
 
 /// A timeout that never expires during a test. A stop that waited for it would fail.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -264,12 +263,11 @@ fn dropping_a_node_that_was_never_started_releases_it() {
 fn a_long_poll_ends_when_its_value_expires_and_not_when_it_is_removed() {
     let open = |configuration| {
         let node = Node::open(configuration)?;
-        fill_and_search_first_shard(&node.store);
+        postpone_removal(&node);
         Ok(node)
     };
     let server = NodeServer::open(in_memory(), open, || {}).unwrap();
-    let mut keys = (0..u32::MAX).map(|number| format!("lock{number}"));
-    let key = keys.find(|key| shard_of(key_hash(key.as_bytes())) == 0).unwrap();
+    let key = key_with_late_removal();
     connect(&server).request(&[b"SET", key.as_bytes(), b"me", b"PX", b"300"]).unwrap();
 
     let headers = "Host: localhost\r\nIf-None-Match: *\r\nPrefer: wait=60\r\nConnection: close";
