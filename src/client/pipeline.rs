@@ -247,3 +247,98 @@ fn update_replies(requests: &[Vec<&[u8]>], replies: &mut [Response], new_replies
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+    use crate::client::SILENCE_TIMEOUT;
+    use crate::client::settings::ConnectionSettings;
+
+    /// Returns a client that is recording a connection to the first of its two addresses. They have
+    /// no port, so opening a socket fails as it does for a node that has stopped.
+    fn start_recording(server_info: &str) -> Client {
+        let addresses = vec!["first".into(), "second".into()];
+        let mut client = Client::new(addresses, ConnectionSettings::new(None, 0), SILENCE_TIMEOUT);
+        client.record_connections(server_info);
+        client
+    }
+
+    fn fail_batch(client: &mut Client, command: &str, cause: ErrorKind) {
+        let requests: [Vec<&[u8]>; 2] = [vec![b"EXISTS", b"k"], vec![command.as_bytes(), b"k"]];
+        client.leave_connection(&requests, &[], &cause.into());
+    }
+
+    fn reconnect_to(client: &mut Client, server_info: &str) {
+        let server_info = Response::Bulk(server_info.into());
+        let connection = RecordedConnection::new(client.address(), server_info);
+        client.detect_abandoned_batch(Some(&connection));
+        client.recorded_connections.push(connection);
+    }
+
+    fn take_report(client: &mut Client) -> String {
+        client.check_no_abandoned_writes().unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_batch_of_reads_is_never_abandoned() {
+        for cause in [ErrorKind::TimedOut, ErrorKind::UnexpectedEof] {
+            let mut client = start_recording("node_id:a");
+
+            fail_batch(&mut client, "STRLEN", cause);
+            reconnect_to(&mut client, "node_id:b");
+
+            assert!(client.check_no_abandoned_writes().is_ok(), "{cause}");
+        }
+    }
+
+    /// A longer timeout would not help, and the server has said nothing by which to find it.
+    #[test]
+    fn a_rerouted_batch_is_reported_once_and_without_useless_advice() {
+        let mut client = start_recording("");
+
+        fail_batch(&mut client, "DEL", ErrorKind::UnexpectedEof);
+        reconnect_to(&mut client, "node_id:b");
+
+        let report = take_report(&mut client);
+        assert!(report.starts_with("first closed the connection"), "{report}");
+        assert!(report.contains("if a node hangs. The server that got"), "{report}");
+        assert!(report.ends_with("run this command again"), "{report}");
+        assert!(client.check_no_abandoned_writes().is_ok());
+    }
+
+    #[test]
+    fn every_address_with_an_abandoned_batch_is_reported_with_its_own_cause() {
+        let mut client = start_recording("node_id:a");
+
+        fail_batch(&mut client, "DEL", ErrorKind::TimedOut);
+        reconnect_to(&mut client, "node_id:b");
+        fail_batch(&mut client, "DEL", ErrorKind::UnexpectedEof);
+        reconnect_to(&mut client, "node_id:c");
+
+        // The silent server is not blamed a second time.
+        client.select_next_address();
+        reconnect_to(&mut client, "node_id:d");
+
+        let report = take_report(&mut client);
+        let beginning = "first did not reply to a batch of writes, and second closed";
+        assert!(report.starts_with(beginning), "{report}");
+        assert!(report.contains("with node_id:b in its INFO). The server that got"), "{report}");
+        assert!(report.ends_with(TIMEOUT_ADVICE), "{report}");
+    }
+
+    #[test]
+    fn a_batch_is_judged_by_its_own_address_even_after_a_visit_to_another() {
+        let mut client = start_recording("node_id:a");
+        fail_batch(&mut client, "DEL", ErrorKind::UnexpectedEof);
+
+        client.select_next_address();
+        reconnect_to(&mut client, "node_id:b");
+        assert!(client.check_no_abandoned_writes().is_ok());
+
+        client.select_next_address();
+        reconnect_to(&mut client, "node_id:c");
+        assert!(take_report(&mut client).contains("node_id:a"));
+    }
+}

@@ -109,3 +109,64 @@ fn says_stopping(reply: &Response) -> bool {
 fn find_line<'a>(text: &'a [u8], beginning: &[u8]) -> Option<&'a [u8]> {
     text.split(|&byte| byte == b'\n').find(|line| line.starts_with(beginning))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connect_to(server_info: &str) -> RecordedConnection {
+        RecordedConnection::new("db:1", Response::Bulk(server_info.into()))
+    }
+
+    #[test]
+    fn a_batch_is_dead_only_if_the_next_connection_names_the_same_node() {
+        for (first_info, next_info, may_hold_writes) in [
+            ("run_id:1\r\nnode_id:a\r\n", "run_id:2\r\nnode_id:a\r\n", false),
+            ("run_id:1\r\nnode_id:a\r\n", "run_id:2\r\nnode_id:b\r\n", true),
+            ("run_id:1\r\nuptime:5\r\n", "run_id:1\r\nuptime:6\r\n", false),
+            ("run_id:1\r\n", "run_id:2\r\n", true),
+            ("run_id:1\r\n", "", true),
+            ("", "run_id:1\r\n", true),
+            // Two servers without an id may well be different ones.
+            ("tcp_port:6379\r\n", "tcp_port:6379\r\n", true),
+            ("leader_node_id:c\r\nnode_id:a\r\n", "leader_node_id:c\r\nnode_id:b\r\n", true),
+        ] {
+            let mut first = connect_to(first_info);
+            let next = connect_to(next_info);
+            assert!(!first.may_hold_writes(Some(&next)));
+            assert!(!first.may_hold_writes(None));
+
+            first.record_unanswered_writes(&[]);
+
+            assert_eq!(first.may_hold_writes(Some(&next)), may_hold_writes, "{first_info:?}");
+            assert!(first.may_hold_writes(None), "{first_info:?}");
+        }
+    }
+
+    #[test]
+    fn any_reply_on_a_connection_can_show_that_its_node_is_stopping() {
+        let ok = Response::Simple("OK".into());
+
+        for (code, message, is_stopping) in [
+            ("CLUSTERDOWN", format!("{STOPPING} (not stored)"), true),
+            ("CLUSTERDOWN", "no leader (not stored)".into(), false),
+            ("CLUSTERDOWN", format!("the leader has replied: {STOPPING}"), false),
+            ("ERR", STOPPING.into(), false),
+            ("LOADING", "the node is starting".into(), false),
+        ] {
+            let replies = [ok.clone(), Response::Error(code.into(), message), ok.clone()];
+
+            let mut in_last_batch = connect_to("node_id:a");
+            in_last_batch.record_unanswered_writes(&replies);
+
+            let mut in_earlier_batch = connect_to("node_id:a");
+            for reply in &replies {
+                in_earlier_batch.record_reply(&[b"SET", b"k", b"v"], reply);
+            }
+            in_earlier_batch.record_unanswered_writes(&[]);
+
+            assert_eq!(in_last_batch.may_hold_writes(None), !is_stopping, "{replies:?}");
+            assert_eq!(in_earlier_batch.may_hold_writes(None), !is_stopping, "{replies:?}");
+        }
+    }
+}

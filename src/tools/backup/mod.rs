@@ -362,3 +362,17 @@ impl BackupVerifier {
         BackupFault::Damaged(format!("the checksum near key number {} {problem}", self.key_count))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quotation_is_escaped_and_shows_where_it_was_cut() {
+        let longest = "a".repeat(QUOTED_BYTES_MAX);
+
+        assert_eq!(quote(b"a\r\n\x1b"), r"'a\r\n\x1b'");
+        assert_eq!(quote(longest.as_bytes()), format!("'{longest}'"));
+        assert_eq!(quote(format!("{longest}b").as_bytes()), format!("'{longest}…'"));
+    }
+}

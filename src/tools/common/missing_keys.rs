@@ -147,10 +147,12 @@ mod tests {
 
     #[test]
     fn a_long_key_is_shortened() {
+        let shown = "k".repeat(LISTED_KEY_BYTES_MAX);
         let mut missing = MissingKeys::default();
-        missing.add(&[b'k'; 70_000], "too long".into());
+        missing.add(shown.as_bytes(), "too long".into());
+        missing.add(format!("{shown}x").as_bytes(), "too long".into());
 
-        let expected = format!("1 key, '{}…': too long", "k".repeat(LISTED_KEY_BYTES_MAX));
+        let expected = format!("2 keys, '{shown}', '{shown}…': too long");
         assert_eq!(missing.texts().next(), Some(expected));
     }
 

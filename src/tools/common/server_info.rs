@@ -161,3 +161,27 @@ fn parse_time_part(part: &Response) -> Option<i64> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_joined_texts_of_two_servers_must_agree_on_each_sign_of_a_loss() {
+        for name in [
+            "run_id",
+            "evicted_keys",
+            "master_link_status",
+            "not_ready",
+            "never_synced",
+            "silent_seeds",
+            "raft_joining",
+        ] {
+            let same = Response::Bulk(format!("{name}:0\r\n{name}:0\r\n").into());
+            let different = Response::Bulk(format!("{name}:0\r\n{name}:1\r\n").into());
+
+            assert!(parse_info(&same).is_ok(), "{name}");
+            assert!(parse_info(&different).is_err(), "{name}");
+        }
+    }
+}

@@ -284,6 +284,18 @@ mod tests {
         assert!(!awaits_first_copy(&format!("raft_joining:1\r\nnot_ready:{LOG_DIVERGED}\r\n")));
     }
 
+    #[test]
+    fn a_diverged_node_does_not_wait_for_the_entries_of_its_leader() {
+        const NUMBERS: &str = "raft_last_index:10\nraft_durable_index:8\nraft_commit_index:6\n\
+                               raft_applied_index:5\nraft_entries_missing:7";
+
+        for (reason, highest_index) in [("no leader", 13), (LOG_DIVERGED, 10)] {
+            let section = format!("{NUMBERS}\nnot_ready:this node says: {reason}. Do something");
+
+            assert_eq!(RaftLogInfo::parse(&section).unwrap().highest_known_index(), highest_index);
+        }
+    }
+
     /// A log of ten entries, of which eight are on the disk, six committed and five applied.
     const LOG: RaftLogInfo = RaftLogInfo {
         last_index: 10,

@@ -187,4 +187,46 @@ mod tests {
         assert_eq!(limits.page_keys_max, SHORT_PAGE_KEYS);
         assert_eq!(count_keys_per_group(&limits, &[SMALL, SMALL, LARGE, SMALL]), [2, 1, 1]);
     }
+
+    #[test]
+    fn a_group_is_charged_for_its_keys_too_and_may_be_exactly_full() {
+        const KEY_BYTES: u64 = 1_000;
+        const FITTING_BYTES: u64 = GROUP_BYTES_MAX / 2 - KEY_BYTES - OVERHEAD_BYTES_PER_KEY;
+        let keys = vec![vec![b'k'; KEY_BYTES as usize]; 2];
+
+        for (second_bytes, group_count) in [(FITTING_BYTES, 1), (FITTING_BYTES + 1, 2)] {
+            let lengths = [FITTING_BYTES, second_bytes].map(|len| Response::Integer(len as i64));
+
+            let groups = ReadLimits::new(None).split_by_length(&keys, &lengths);
+
+            assert_eq!(groups.len(), group_count);
+        }
+    }
+
+    #[test]
+    fn a_crowded_group_has_a_lower_limit_only_on_a_server_that_never_evicts() {
+        // With its key, each of these counts as 1 KiB.
+        let lengths = vec![Response::Integer(893); 1_100];
+
+        for (room, expected) in [
+            (None, &[256, 256, 256, 256, 76][..]),
+            (Some(u64::MAX), &[1_024, 76]),
+            (Some(2 * 1024 * 1024), &[512, 512, 76]),
+            (Some(800 * 1024), &[200, 200, 200, 200, 200, 100]),
+        ] {
+            assert_eq!(count_keys_per_group(&ReadLimits::new(room), &lengths), expected);
+        }
+    }
+
+    #[test]
+    fn a_cache_with_room_still_sends_a_large_or_unknown_value_by_itself() {
+        let limits = ReadLimits::new(Some(u64::MAX));
+        let unknown = vec![Response::Error("NOPERM".into(), "no".into()); 3];
+        let lists = vec![Response::Error("WRONGTYPE".into(), "no".into()); 3];
+
+        assert_eq!(limits.page_keys_max, PAGE_KEYS_MAX);
+        assert_eq!(count_keys_per_group(&limits, &[LARGE, LARGE]), [1, 1]);
+        assert_eq!(count_keys_per_group(&limits, &unknown), [1, 1, 1]);
+        assert_eq!(count_keys_per_group(&limits, &lists), [3]);
+    }
 }

@@ -300,7 +300,7 @@ mod tests {
         bytes
     }
 
-    fn read_all(input: &[u8]) -> Result<Vec<InputItem>, InputError> {
+    fn read_all(input: impl BufRead) -> Result<Vec<InputItem>, InputError> {
         let mut reader = InputReader::new(input);
         let mut items = Vec::new();
         while let Some(item) = reader.read_item()? {
@@ -322,7 +322,7 @@ mod tests {
             InputItem::Request(vec![b"PING".to_vec()]),
             InputItem::Line(b"* b".to_vec()),
         ];
-        assert_eq!(read_all(&input).unwrap(), expected);
+        assert_eq!(read_all(input.as_slice()).unwrap(), expected);
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         for bit in 0..backup.len() * 8 {
             let mut damaged = backup.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(read_all(&damaged).is_err(), "{}", damaged.escape_ascii());
+            assert!(read_all(damaged.as_slice()).is_err(), "{}", damaged.escape_ascii());
         }
     }
 
@@ -371,42 +371,138 @@ mod tests {
         }
     }
 
-    /// Each fault follows a request of five lines, one of which is inside its value.
+    /// A request of five lines, one of which is inside its value.
+    const FIRST_REQUEST: &str = "*1\r\n$5\r\na\nb\nc\r\n";
+
+    fn find_fault(input: &str) -> BackupFault {
+        match read_all(input.as_bytes()) {
+            Err(InputError::Backup(fault)) => fault,
+            result => panic!("{input:?}: {result:?}"),
+        }
+    }
+
+    fn find_other_error(input: impl BufRead) -> String {
+        match read_all(input) {
+            Err(InputError::Other(error)) => error.to_string(),
+            result => panic!("{result:?}"),
+        }
+    }
+
     #[test]
     fn a_fault_in_a_request_is_reported_with_its_cause_and_line() {
-        const FIRST_REQUEST: &str = "*1\r\n$5\r\na\nb\nc\r\n";
+        let endless_length = format!("*1\r\n${}\r\n", "9".repeat(100));
 
         for (faulty, reason) in [
             ("*1\r\n$6\r\nZürich\r\n", "the length 6 in line 7 does not match"),
             ("*1\r\n$7\r\nZürich\n\r\n", "the length 7 in line 7 does not match"),
             ("*1\r\n$1\r\na\nb\r\n", "the length 1 in line 7 does not match"),
+            ("*1\r\n$1\r\nab\n", "the length 1 in line 7 does not match"),
+            ("*1\r\n$1\r\na\rb\r\n", "the length 1 in line 7 does not match"),
             ("*1\r\n$5\r\nBern\r\n*0\r\n", "the length 5 in line 7 does not match"),
             ("*1\r\n$6\r\nBern\r\n*0\r\n", "the length 6 in line 7 does not match"),
-            ("*1\r\n$9\r\nBern\r\n", "or the length in line 7 is too large"),
-            ("*1\r\n$4\r\nBern", "request in line 6. The rest or its last CR LF is missing"),
-            ("*1\r\n$999999999\r\nBern\r\n", "the length 999999999 in line 7 exceeds"),
+            ("*2\r\n$0\r\n\r\n$2\r\nBern\r\n", "line 9 does not match the argument that begins"),
+            ("*1\r\n$2\r\nBern\r\n", "the argument that begins with 'Bern'."),
+            ("*1\r\n$536870913\r\nBern\r\n", "the length 536870913 in line 7 exceeds"),
+            ("*1\r\n$18446744073709551615\r\n", "in line 7 exceeds the limit of 536870912"),
+            (&endless_length, "line 7 should be a length, such as $5, but is '$999"),
             ("*1\r\n$-1\r\n", "line 7 should be a length, such as $5, but is '$-1'"),
+            ("*1\r\n$+1\r\na\r\n", "line 7 should be a length, such as $5, but is '$+1'"),
+            ("*1\r\n$\r\n\r\n", "line 7 should be a length, such as $5, but is '$'"),
+            ("*1\r\n$4x", "line 7 should be a length, such as $5, but is '$4x'"),
             ("*1\r\n$ 4\r\nBern\r\n", "line 7 should be a length, such as $5, but is '$ 4'"),
             ("*1\r\nBern\r\n", "line 7 should be a length, such as $5, but is 'Bern'"),
             ("*2\r\n$1\r\na\r\n*0\r\n", "line 6 announces 2 arguments, so line 9 should be"),
-            ("*2\r\n$1\r\na\r\n", "line 6. The rest is missing, or its number of arguments"),
             ("*1\r\n$1\r\na\r\n$8\r\nFLUSHALL\r\n", "line 9 is a length outside any request"),
+            ("PING\r\n$0\r\n\r\n", "line 7 is a length outside any request"),
             ("*1 \r\n$1\r\na\r\n", "line 6 should be a number of arguments"),
             (r"*1\r\n$1\r\na\r\n", "line 6 should be a number of arguments"),
             ("*1\n$1\na\n", "line 6 does not end in a single CR LF"),
+            ("*1\r\n$1\na\r\n", "line 7 does not end in a single CR LF"),
             ("*1\r$1\ra\r", "line 6 does not end in a single CR LF"),
             ("*1\r\r\n$1\r\r\na\r\r\n", "line 6 does not end in a single CR LF"),
             ("*1\r\n$1\r\na\n*0\r\n", "the CR LF that must follow the argument"),
         ] {
-            let result = read_all(format!("{FIRST_REQUEST}{faulty}").as_bytes());
+            let fault = find_fault(&format!("{FIRST_REQUEST}{faulty}"));
 
-            let Err(InputError::Backup(
-                BackupFault::Damaged(message) | BackupFault::Truncated(message),
-            )) = result
-            else {
-                panic!("{faulty:?}: {result:?}");
-            };
-            assert!(message.contains(reason), "{faulty:?}: {message}");
+            let is_expected = matches!(&fault, BackupFault::Damaged(text) if text.contains(reason));
+            assert!(is_expected, "{faulty:?}: {fault:?}");
+        }
+    }
+
+    /// A count or a length that is too large looks the same as a missing end.
+    #[test]
+    fn a_request_without_its_end_is_reported_with_both_possible_causes() {
+        for (truncated, reason) in [
+            ("*1\r\n$9\r\nBern\r\n", "or the length in line 7 is too large"),
+            ("*2\r\n$1\r\na\r\n$9\r\nb\nc\r\n", "or the length in line 9 is too large"),
+            ("*1\r\n$536870912\r\nBern\r\n", "or the length in line 7 is too large"),
+            ("*1\r\n$4\r\nBern", "request in line 6. The rest or its last CR LF is missing"),
+            ("*2\r\n$1\r\na\r\n", "line 6. The rest is missing, or its number of arguments"),
+            ("*999999999999999999\r\n", "line 6. The rest is missing, or its number of arguments"),
+        ] {
+            let fault = find_fault(&format!("{FIRST_REQUEST}{truncated}"));
+
+            let is_expected =
+                matches!(&fault, BackupFault::Truncated(text) if text.contains(reason));
+            assert!(is_expected, "{truncated:?}: {fault:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_bare_length_after_a_request_is_taken_for_a_leftover_argument() {
+        for (before, line) in
+            [("", "$5"), ("PING\n", "$5"), (FIRST_REQUEST, "$5 off"), (FIRST_REQUEST, "5")]
+        {
+            let items = read_all(format!("{before}{line}\n").as_bytes()).unwrap();
+
+            assert_eq!(items.last(), Some(&InputItem::Line(line.into())));
+        }
+    }
+
+    /// The begin marker has seven lines.
+    #[test]
+    fn anything_foreign_in_a_backup_is_quoted_with_its_line() {
+        let mut beginning = Vec::new();
+        BackupWriter::begin(&mut beginning).unwrap();
+        let beginning = String::from_utf8(beginning).unwrap();
+
+        for (foreign, reason) in [
+            ("FLUSHALL\r\n", "unexpected text 'FLUSHALL' in line 8"),
+            ("*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", "unexpected request 'DEL a' in line 8"),
+        ] {
+            let fault = find_fault(&format!("{beginning}{foreign}"));
+
+            assert_eq!(fault, BackupFault::Damaged(reason.into()));
+        }
+    }
+
+    #[test]
+    fn a_first_request_after_text_and_an_endless_line_are_reported_with_their_lines() {
+        let late_request = format!("PING\nPING\n{FIRST_REQUEST}");
+        let zeros = vec![0; Limits::default().line_bytes_max];
+
+        let late_error = find_other_error(late_request.as_bytes());
+        let endless_error = find_other_error(FIRST_REQUEST.as_bytes().chain(&zeros[..]));
+
+        assert!(late_error.contains("its first RESP request in line 3,"), "{late_error}");
+        assert!(endless_error.starts_with("line 6 of the input is longer"), "{endless_error}");
+    }
+
+    /// The input itself may be intact, so the user must not be told to salvage it.
+    #[test]
+    fn a_failed_read_is_not_taken_for_the_end_of_the_input() {
+        struct FailingDisk;
+
+        impl Read for FailingDisk {
+            fn read(&mut self, _buffer: &mut [u8]) -> io::Result<usize> {
+                Err(io::Error::other("bad sector"))
+            }
+        }
+
+        for len in 0..=FIRST_REQUEST.len() {
+            let input = FIRST_REQUEST.as_bytes()[..len].chain(io::BufReader::new(FailingDisk));
+
+            assert_eq!(find_other_error(input), "cannot read the input: bad sector");
         }
     }
 

@@ -178,3 +178,37 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
 fn damage(reason: String) -> InputError {
     BackupFault::Damaged(reason).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lengths alone would just fit, but each argument needs a `Vec` too.
+    #[test]
+    fn the_arguments_of_a_request_share_one_limit() {
+        let mut input = &b""[..];
+        let mut reader = RequestReader::new(&mut input, 3);
+        reader.line_number = 8;
+
+        for len in [ARGUMENT_BYTES_MAX, 1, ARGUMENT_BYTES_MAX - 1_000] {
+            reader.reserve_memory(len).unwrap();
+        }
+        let result = reader.reserve_memory(999);
+
+        let Err(InputError::Backup(BackupFault::Damaged(reason))) = result else {
+            panic!("{result:?}");
+        };
+        assert_eq!(reason, "the request in line 3 exceeds the limit of 1073741824 bytes");
+    }
+
+    #[test]
+    fn the_search_for_a_length_does_not_read_all_of_a_long_line() {
+        let line = [b'x'; 1_000];
+        let mut unread = &line[..];
+
+        let result = RequestReader::new(&mut unread, 1).read(b"*1\r\n");
+
+        assert!(result.is_err());
+        assert_eq!(line.len() - unread.len(), HEADER_BYTES_MAX as usize);
+    }
+}
