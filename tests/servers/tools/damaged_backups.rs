@@ -4,7 +4,10 @@
 use std::process::Stdio;
 
 use super::datasets::restore;
-use crate::common::{Output, Server, export, kvstore, start_and_connect, temp_file_with};
+use super::unexpected_replies::start_mock;
+use crate::common::{
+    Output, Server, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
+};
 
 /// What `84c0885` exported from a node that had the data of [`SET_SAMPLE_DATA`].
 const FORMAT_1: &[u8] = include_bytes!("../../compatibility/formats/backups/format-1.resp");
@@ -43,7 +46,7 @@ fn every_format_is_restored_as_people_save_it() {
             // Several backups are concatenated.
             (FORMAT_2, FORMAT_1),
         ] {
-            let output = restore_file(&server, "", [before, backup, after].concat());
+            let output = restore_file(server.port, "", [before, backup, after].concat());
 
             output.expect(0, "", "…keys written: …");
             connection.check(CHECK_SAMPLE_DATA);
@@ -68,7 +71,7 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
     for (faulty, message) in [
         (
             damage_last_value(&backup),
-            "…damaged: the checksum near key number 250 does not match…--salvage\n",
+            "…the backup is damaged: the checksum near key number 250 does not match…--salvage\n",
         ),
         (backup[..backup.len() / 2].into(), "…truncated: it ends in the middle…--salvage\n"),
         (format!("{without_end_marker}{backup}"), "…its end marker is missing…"),
@@ -77,14 +80,17 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
         (format_1.replace("keys:2", "keys:3"), "…it has 2 of its 3 keys…"),
         (format_1.replace("SELECT", "UNLINK"), "…unexpected request 'UNLINK 3'…"),
         (backup[100..].into(), "…beginning is missing…"),
-        (backup.replace("SET", "SXT"), "…its begin marker is damaged. Nothing was written\n"),
+        (
+            backup.replace("SET", "SXT"),
+            "…backup cannot be restored: its begin marker is damaged. Nothing was written\n",
+        ),
         (
             backup.replace("\r\n", "\n"),
             "…changed its line ends…no intact key precedes the damage\n",
         ),
         (backup.replace('\n', "\r\n"), "…changed its line ends…"),
     ] {
-        restore_file(&server, "", format!("FLUSHALL\n{faulty}")).expect(1, "", message);
+        restore_file(server.port, "", format!("FLUSHALL\n{faulty}")).expect(1, "", message);
         connection.check("KEYS * -> ['order']");
     }
 }
@@ -99,7 +105,7 @@ fn a_damaged_block_is_written_neither_from_a_pipe_nor_by_salvage() {
     restore(server.port, &damaged).expect(1, "", message);
     connection.check("DBSIZE; FLUSHALL -> :200; +OK");
 
-    restore_file(&server, "--salvage", &damaged).expect(1, "", message);
+    restore_file(server.port, "--salvage", &damaged).expect(1, "", message);
     connection.check("DBSIZE -> :200");
 }
 
@@ -109,12 +115,12 @@ fn salvage_restores_every_whole_key_of_a_truncated_backup() {
     let backup = make_large_backup(&server);
 
     let cut_in_last_value = &backup[..backup.rfind("apples").unwrap()];
-    let output = restore_file(&server, "--salvage", cut_in_last_value);
+    let output = restore_file(server.port, "--salvage", cut_in_last_value);
     output.expect(1, "", "keys written: 249 …the backup is truncated…");
     connection.check("DBSIZE; FLUSHALL -> :249; +OK");
 
     let cut_in_end_marker = &FORMAT_1[..FORMAT_1.len() - 5];
-    let output = restore_file(&server, "--salvage", cut_in_end_marker);
+    let output = restore_file(server.port, "--salvage", cut_in_end_marker);
     output.expect(1, "", "keys written: 2 …the backup is truncated…");
     connection.check(CHECK_SAMPLE_DATA);
 }
@@ -132,14 +138,59 @@ fn salvage_is_suggested_only_if_a_whole_key_precedes_the_cut() {
         (&backup[..backup.find("apples").unwrap()], NOTHING_TO_SALVAGE),
         (&backup[..backup.rfind("apples").unwrap()], "…is truncated…pass --salvage\n"),
     ] {
-        restore_file(&server, "", truncated).expect(1, "", message);
+        restore_file(server.port, "", truncated).expect(1, "", message);
+    }
+}
+
+#[test]
+fn salvage_is_suggested_only_if_it_would_restore_a_key() {
+    const BEGIN_1: &str = "CLIENT SETNAME kvstore-export-begins";
+    const BEGIN_2: &str = "CLIENT SETNAME kvstore-export-begins-format:2";
+    const CUT: &str = "*3\r\n";
+    const DAMAGE: &str = "*3\n";
+    const SALVAGE: &str = "pass --salvage\n";
+    const NO_KEY: &str = "no intact key precedes the damage\n";
+
+    let port = start_mock(&[]);
+
+    for (requests, fault, problem, advice) in [
+        ("SET a 1".to_string(), DAMAGE, "the input is damaged", SALVAGE),
+        ("SET a 1".to_string(), CUT, "the input is truncated", SALVAGE),
+        (format!("{BEGIN_1}; SELECT 3"), DAMAGE, "the backup is damaged", NO_KEY),
+        (format!("{BEGIN_1}; SET a 1; SELECT 3"), DAMAGE, "the backup is damaged", SALVAGE),
+        (format!("{BEGIN_1}; SET a 1"), CUT, "the backup is truncated", SALVAGE),
+        // A key without its checksum is trusted only if nothing suggests damage.
+        (format!("{BEGIN_2}; SET a 1"), DAMAGE, "the backup is damaged", NO_KEY),
+        (format!("{BEGIN_2}; SET a 1; SELECT 3"), CUT, "the backup is truncated", SALVAGE),
+    ] {
+        let output = restore_file(port, "", [encode_pipeline(&requests), fault.into()].concat());
+
+        output.expect(1, "", &format!("Error: {problem}: …{advice}"));
+    }
+}
+
+/// Only the second pass can tell that the rest of a pipe will never arrive.
+#[test]
+fn a_truncated_pipe_is_reported_with_what_can_still_be_restored() {
+    const BEGIN: &str = "CLIENT SETNAME kvstore-export-begins-format:2";
+
+    let port = start_mock(&[]);
+
+    for (requests, message) in [
+        ("SET a 1".to_string(), "…the input is truncated…remain on the server\n"),
+        (format!("{BEGIN}; SELECT 3"), "…the backup is truncated…remain on the server\n"),
+        (format!("{BEGIN}; SELECT 3; SET a 1"), "…the backup is truncated…pass --salvage\n"),
+    ] {
+        let input = [encode_pipeline(&requests), b"*3\r\n".to_vec()].concat();
+
+        restore(port, input).expect(1, "", message);
     }
 }
 
 /// Runs `kvstore client OPTIONS < FILE`.
-fn restore_file(server: &Server, options: &str, contents: impl AsRef<[u8]>) -> Output {
+fn restore_file(port: u16, options: &str, contents: impl AsRef<[u8]>) -> Output {
     let file = temp_file_with(contents);
-    let mut client = kvstore(format!("client {options} localhost {}", server.port));
+    let mut client = kvstore(format!("client {options} localhost {port}"));
     client.stdin(file.reopen().unwrap()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Output::wait_for(client.spawn().unwrap())
 }

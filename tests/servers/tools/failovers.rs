@@ -23,6 +23,9 @@ const NODE_B: &str = "$36\r\nkvstore_version:1\nrun_id:2\nnode_id:b";
 const RESTARTED_NODE_A: &str = "$36\r\nkvstore_version:1\nrun_id:3\nnode_id:a";
 
 const STOPPING: &str = "-CLUSTERDOWN stopping: ask another node (not stored)";
+const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
+
+const ABANDONED: &str = "…then led to another node…may still execute it…";
 
 const ECHO: Rule = ("ECHO", "$4\r\nsent");
 
@@ -106,9 +109,6 @@ fn a_node_that_restarts_from_its_directory_lacks_the_writes_of_another_node() {
 /// A load balancer closes the connection of a frozen node, which keeps the batch in its socket.
 #[test]
 fn a_batch_on_a_closed_connection_is_dead_only_if_its_node_has_restarted_or_was_stopping() {
-    const NO_LEADER: &str = "-CLUSTERDOWN no leader (not stored)";
-    const ABANDONED: &str = "…then led to another node…may still execute it…";
-
     for (first_reply, next_node, code, message) in [
         (CLOSE, NODE_B, 1, ABANDONED),
         ("+OK", NODE_B, 1, ABANDONED),
@@ -130,7 +130,10 @@ fn a_batch_stays_in_doubt_if_its_address_accepts_connections_but_names_no_node()
     for (reply_to_info, code, message) in [
         (CLOSE, 1, "keys written: 1 …may still execute it…"),
         ("-ERR max number of clients reached", 1, "keys written: 1 …may still execute it…"),
+        ("-BUSY a script is running", 1, "…may still execute it…"),
+        (NO_LEADER, 1, "keys written: 1 …may still execute it…"),
         ("-LOADING the node is starting", 0, "keys written: 1 …"),
+        (STOPPING, 0, "keys written: 1 …"),
     ] {
         let frozen = start_mock(&[("INFO", NODE_A), ("SET", CLOSE)]);
         let balancer = LoadBalancer::start(&[frozen, start_mock(&[("INFO", reply_to_info)])]);
@@ -151,6 +154,43 @@ fn a_restore_names_the_node_that_a_load_balancer_has_cut_off_after_an_earlier_re
     let output = restore(balancer.port, encode_pipeline("SET a 1; SET b 1"));
 
     output.expect(1, "", "…the server with node_id:a and tcp_port:8081 in its INFO…");
+}
+
+/// The restore leaves its first address either before its first batch, or with that batch.
+#[test]
+fn a_batch_is_in_doubt_at_a_later_address_too() {
+    for refused in ["TIME", "SET"] {
+        let leaderless = start_mock(&[("INFO", NODE_B), (refused, NO_LEADER)]);
+        let frozen = start_mock(&[("INFO", NODE_A), ("SET", CLOSE)]);
+        let balancer = LoadBalancer::start(&[frozen, start_mock(&[("INFO", NODE_B)])]);
+        let address = format!("127.0.0.1:{}", balancer.port);
+
+        let mut client = kvstore(format!("client 127.0.0.1:{leaderless} --also {address}"));
+        let output = run(&mut client, encode_pipeline("SET a 1"));
+
+        output.expect(1, "", &format!("keys written: 1 …{address} closed{ABANDONED}"));
+    }
+}
+
+/// The line could be a write that the abandoned batch would undo. If node A has also acknowledged a
+/// key, the user must learn of both problems.
+#[test]
+fn no_line_is_executed_after_an_abandoned_batch() {
+    for (requests, stdout, message) in [
+        ("SET b 1", "", ABANDONED.to_string()),
+        (
+            "SET a 1; ECHO sent; SET b 1",
+            "Response: sent\n",
+            [ABANDONED, MAY_HAVE_LOST_KEYS].concat(),
+        ),
+    ] {
+        let frozen = start_mock(&[ECHO, ("INFO", NODE_A), ("SET b", CLOSE)]);
+        let balancer = LoadBalancer::start(&[frozen, start_mock(&[ECHO, ("INFO", NODE_B)])]);
+
+        let input = [encode_pipeline(requests), b"ECHO late\n".to_vec()].concat();
+
+        restore(balancer.port, input).expect(1, stdout, &message);
+    }
 }
 
 #[test]
@@ -199,6 +239,17 @@ fn deleting_a_prefix_may_leave_a_server_that_refuses_the_scan() {
     let options = format!("--also 127.0.0.1:{} --delete-prefix a", node.port);
 
     run_client(refusing_port, &options).expect(0, "2\n", "");
+}
+
+/// Both addresses lead to the same process, so the cursor stays valid.
+#[test]
+fn deleting_a_prefix_takes_a_refused_page_to_the_next_address() {
+    let refusing = start_mock(&[("SCAN", NO_LEADER)]);
+    let healthy = start_mock(&[("SCAN 0 COUNT 1 ", "-ERR a refusal must not shorten the page")]);
+
+    let options = format!("--also 127.0.0.1:{healthy} --delete-prefix s");
+
+    run_client(refusing, &options).expect(0, "1\n", "");
 }
 
 #[test]

@@ -11,6 +11,8 @@
 //! - Data moves into and out of Redis, and no loss on the way is silent: `redis_migration.rs`.
 //! - No tool ignores a part of a reply, or puts a default in the place of one that it does not
 //!   understand: `unexpected_replies.rs`.
+//! - Keys and values of any mix of sizes travel in order, in parts that are neither too large nor
+//!   too many: `pages_and_batches.rs`.
 //! - The benchmark reports what it has measured, including stalls and failures: `benchmark.rs`.
 //! - Prometheus and its tools read correct metrics, and the trace log follows a write:
 //!   `monitoring.rs`.
@@ -27,6 +29,7 @@ mod exports;
 mod failovers;
 mod monitoring;
 mod node_states;
+mod pages_and_batches;
 mod random_backups;
 mod redis_cluster;
 mod redis_migration;

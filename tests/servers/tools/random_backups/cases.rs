@@ -6,7 +6,7 @@ use std::fmt;
 use kvstore::clock::now_ms;
 use kvstore::random::Random;
 
-use crate::common::pick;
+use crate::common::{MIB, pick};
 
 /// The prefix to delete. It has every character that is special in a glob pattern.
 pub const PREFIX: &str = "a*[1]?\\ ";
@@ -21,6 +21,9 @@ const FIRST_PAGE_KEYS: usize = 100;
 pub const LONG_NAMES_SEED: u64 = 2 * SERVER_KINDS.len() as u64;
 const LONG_NAME_COUNT: usize = 20;
 const LONG_NAME_BYTES: usize = 60_000;
+
+/// About how long the values of [`Shape::LargeValues`] are.
+const LARGE_VALUE_LENS: [usize; 6] = [MIB + 1, 0, 300_000, 0, 50_000, 0];
 
 const HOUR_MS: i64 = 3_600_000;
 pub const DAY_MS: i64 = 24 * HOUR_MS;
@@ -94,7 +97,7 @@ pub enum Shape {
     /// and a mock, they also exceed a page, a group and a batch.
     OnlyDatabaseZero,
     OnlyAnotherDatabase,
-    /// A few values that together exceed the size of a block.
+    /// A few values of very different sizes, one of which exceeds a block and a batch by itself.
     LargeValues,
     /// Some names are so long that the pages stay short, and that one `DEL` cannot take a page.
     LongNames,
@@ -167,7 +170,7 @@ impl Case {
                 } else {
                     generate_name(number, key_count, &mut random)
                 };
-                let stored = case.generate_stored(&mut random);
+                let stored = case.generate_stored(number, &mut random);
                 case.contents.insert((database, name), stored);
             }
         }
@@ -191,16 +194,16 @@ impl Case {
             }
             Shape::OnlyDatabaseZero => vec![(0, 120)],
             Shape::OnlyAnotherDatabase => vec![(3, 10)],
-            Shape::LargeValues => vec![(0, 4)],
+            Shape::LargeValues => vec![(0, LARGE_VALUE_LENS.len())],
             Shape::LongNames => vec![(0, many)],
             Shape::Empty => Vec::new(),
         }
     }
 
-    fn generate_stored(&self, random: &mut Random) -> Stored {
+    fn generate_stored(&self, number: usize, random: &mut Random) -> Stored {
         let mut value = generate_bytes(random);
         if self.shape == Shape::LargeValues {
-            value.extend(vec![b'x'; 360_000]);
+            value.extend(vec![b'x'; LARGE_VALUE_LENS[number]]);
         } else if self.source == ServerKind::Cache && random.one_in(6) {
             // Two of these exceed what an export asks a full cache for.
             value.extend(vec![b'x'; 10_000]);
