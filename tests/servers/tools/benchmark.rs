@@ -38,7 +38,12 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
 
     let total = reads.requests_per_second + writes.requests_per_second;
     let read_share = reads.requests_per_second / total;
-    assert!((0.2..0.4).contains(&read_share), "{read_share} of the requests were reads");
+
+    // Each pipeline is a random draw, and a busy machine completes only a few. The tolerance is
+    // then four standard deviations.
+    let pipeline_count = total / 7.0;
+    let tolerance = f64::max(0.1, 4.0 * (0.3 * 0.7 / pipeline_count).sqrt());
+    assert!((read_share - 0.3).abs() < tolerance, "{read_share} of the requests were reads");
 
     // The round has taken at least its one second, and at most as long as the whole process.
     let mut connection = server.connect();
