@@ -22,6 +22,14 @@ const CLOCK_TICK_MS: u64 = 10;
 #[derive(Debug)]
 pub struct ChildGuard(pub Child);
 
+impl ChildGuard {
+    /// Returns whether the process has not exited yet. A test that waits for it to become ready
+    /// checks this, so that it fails at once and names the cause.
+    pub fn is_running(&mut self) -> bool {
+        self.0.try_wait().expect("check the process").is_none()
+    }
+}
+
 impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();

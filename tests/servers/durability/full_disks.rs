@@ -170,7 +170,7 @@ fn a_hanging_disk_makes_the_node_unready() {
 
     // An idle node does not use its disk, so keep writing.
     wait_until("the node notices that its disk hangs", || {
-        assert_eq!(strace.0.try_wait().unwrap(), None, "strace has exited");
+        assert!(strace.is_running(), "strace has exited");
         server.connect().set("k", "v");
         let response = http::get(&server, "/readyz");
         response.status == 503 && response.text().contains("the disk has not responded")

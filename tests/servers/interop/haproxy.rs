@@ -245,8 +245,9 @@ impl HaProxy {
 
         let mut command = Command::new("haproxy");
         command.args(["-db", "-f"]).arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
-        let process = ChildGuard(command.spawn().expect("run haproxy"));
+        let mut process = ChildGuard(command.spawn().expect("run haproxy"));
         poll("HAProxy accepts connections", || {
+            assert!(process.is_running(), "HAProxy has exited");
             UnixStream::connect(folder.path().join("stats")).ok()
         });
         HaProxy { folder, _process: process }

@@ -6,8 +6,8 @@ use redis::{RedisResult, TypedCommands, Value};
 
 use crate::common::{
     ChildGuard, PASSWORD, RawConnection, Redis, Server, WAIT_TIMEOUT, assert_like, client_script,
-    command_from, encode_pipeline, have, have_redis, lines_of, redis_cli, require, run, spawn,
-    split_args, wait_until, with_timeout,
+    command_from, encode_pipeline, free_port, have, have_redis, lines_of, redis_cli, require, run,
+    spawn, split_args, wait_until, with_timeout,
 };
 
 /// The options with which `redis-cli` chooses a version of RESP.
@@ -181,7 +181,7 @@ fn the_redis_crate_works_and_needs_the_right_password() -> RedisResult<()> {
 fn cluster_replies_have_the_same_format_as_in_redis() {
     require!(have_redis());
     let server = Server::start(&["--redis-cluster"]);
-    let redis = Redis::start(&["--cluster-enabled", "yes"]);
+    let redis = Redis::start_in_cluster_mode(free_port(), &[]);
     let mut to_redis = RawConnection::connect(redis.port);
     to_redis.check("CLUSTER ADDSLOTSRANGE 0 16383 -> +OK");
     wait_until("Redis serves", || to_redis.query("CLUSTER INFO").contains("cluster_state:ok"));

@@ -141,9 +141,12 @@ fn scrape_with_redis_exporter(server: &Server, password: &str) -> String {
     let mut command = Command::new("prometheus-redis-exporter");
     command.args(["--redis.addr", &format!("redis://{}", server.address())]);
     command.args(["--web.listen-address", &address]).env("REDIS_PASSWORD", password);
-    let _exporter = ChildGuard(command.stderr(Stdio::null()).spawn().unwrap());
+    let mut exporter = ChildGuard(command.stderr(Stdio::null()).spawn().unwrap());
 
-    let stream = poll("the exporter listens", || TcpStream::connect(&address).ok());
+    let stream = poll("the exporter listens", || {
+        assert!(exporter.is_running(), "the exporter has exited");
+        TcpStream::connect(&address).ok()
+    });
     RawConnection { stream }.send_and_read_to_end("GET /metrics HTTP/1.0\r\n\r\n")
 }
 

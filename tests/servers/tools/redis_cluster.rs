@@ -56,8 +56,6 @@ impl RedisMaster {
     fn start(mut options: Vec<String>) -> RedisMaster {
         let bus_port = free_port();
         let directory = tempfile::tempdir().unwrap();
-        options.extend(["--cluster-enabled".into(), "yes".into()]);
-        options.extend(["--cluster-port".into(), bus_port.to_string()]);
         options.extend(["--dir".into(), directory.path().display().to_string()]);
 
         let mut master = RedisMaster { redis: None, bus_port, options, _directory: directory };
@@ -71,7 +69,7 @@ impl RedisMaster {
         self.redis = None;
 
         let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
-        self.redis = Some(Redis::start(&options));
+        self.redis = Some(Redis::start_in_cluster_mode(self.bus_port, &options));
     }
 
     pub fn port(&self) -> u16 {
