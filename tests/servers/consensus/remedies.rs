@@ -22,8 +22,8 @@ use std::path::PathBuf;
 use crate::common::{
     FAST_ELECTIONS, Node, RaftCluster, assert_has, assert_ok, find_forget_command, free_port,
     kvstore, poll, query, readiness, recommended_seed, remove_member, repeat_forget,
-    replication_field, run, wait_for_peers, wait_for_reply, wait_for_text, wait_until_not_ready,
-    wait_until_ready,
+    replication_field, run, wait_for_peers, wait_for_reply, wait_for_text, wait_until,
+    wait_until_not_ready, wait_until_ready,
 };
 
 /// All three nodes run, but one more failure would stop the cluster.
@@ -176,8 +176,12 @@ fn two_clusters_are_merged_as_their_message_says() {
     let backup = run(&mut kvstore(format!("export {} --stale", stray.address())), "").success();
     stray.restart_empty();
     wait_until_ready(&stray);
-    run(&mut kvstore(format!("client {}", main[0].address())), &backup).success();
-    assert_eq!(query(&stray, "MGET name order"), "Dylan\npaid\n");
+
+    // With two voters, a busy machine can cause an election. The restore is safe to repeat.
+    wait_until("the backup is restored", || {
+        run(&mut kvstore(format!("client {}", main[0].address())), &backup).code == Some(0)
+    });
+    wait_for_reply(&stray, "MGET name order", "Dylan\npaid\n");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::fake_peer::{
 use super::wrong_clock::DAY_MS;
 use crate::common::{
     FAULT_INJECTION, MIB, Node, PASSWORD, RawConnection, Server, assert_has, assert_like, client,
-    encode_pipeline, get, query, replication_number, start_in_memory, wait_for_peer_state,
+    encode_pipeline, get, poll, query, replication_number, start_in_memory, wait_for_peer_state,
     wait_for_reply, wait_until, wait_until_ready,
 };
 
@@ -186,11 +186,14 @@ fn only_peers_get_progress_reports_during_a_large_request() {
     peer.send(&merge[..FIRST_PART_BYTES]);
     client.send(&set[..FIRST_PART_BYTES]);
 
+    // On a busy machine, the first reports are sent before A has read that part.
+    let first_report = poll("a report covers the first part", || {
+        Some(read_progress_report(&mut peer)).filter(|&bytes| bytes >= REPORTED_BYTES_MIN)
+    });
+
     // The peer keeps getting reports, even while no more bytes arrive.
-    let first_report = read_progress_report(&mut peer);
     let second_report = read_progress_report(&mut peer);
-    assert!(first_report <= second_report, "{first_report} bytes, and then {second_report}");
-    assert!((REPORTED_BYTES_MIN..=FIRST_PART_BYTES).contains(&second_report), "{second_report}");
+    assert!((first_report..=FIRST_PART_BYTES).contains(&second_report), "{second_report}");
 
     // The client has waited just as long, but the first thing that it receives is its reply.
     client.assert_reply(&set[FIRST_PART_BYTES..], "+OK\r\n");

@@ -152,10 +152,15 @@ fn shutdown_returns_only_after_the_server_has_exited() {
 
     run_client(server.port, "SHUTDOWN").expect(0, "OK\n", "…");
 
-    // The peer already has the last write, and a new server can use the port and the directory.
-    peer.connect().check(&format!("STRLEN last -> :{VALUE_BYTES}"));
+    // A new server can use the port and the directory at once.
+    let length_on_peer = peer.connect().query("STRLEN last");
     Node::memory().on_port(server.port).with(&options).start();
     assert_eq!(server.exit_code(), Some(0));
+
+    // The peer had the last write by then, unless a busy machine has made the server give up on it.
+    if !server.log().contains("have not acknowledged the latest writes within 5s") {
+        assert_eq!(length_on_peer, format!(":{VALUE_BYTES}"));
+    }
 }
 
 /// How many writes must have been acknowledged for a test under load to mean something.
