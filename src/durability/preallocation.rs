@@ -88,12 +88,12 @@ impl WriteAheadLog {
 
         // Lock order: `stable_watermark`, `fsync_lock`, `current`.
         let stable_watermark = lock(&self.stable_watermark);
-        let _fsync_guard = lock(&self.fsync_lock);
+        let fsync_guard = lock(&self.fsync_lock);
         let mut current = lock(&self.current);
 
         self.should_preallocate.store(false, Ordering::Relaxed);
         let had_zeros = current.segment.as_ref().is_ok_and(|segment| segment.preallocated > 0);
-        let segment = self.trim_and_fsync(&mut current)?;
+        let segment = self.trim_and_fsync(&fsync_guard, &mut current)?;
 
         // Cutting off the zeros has changed the length of the log, so `rsync` will copy the log
         // itself. Otherwise a copy still needs the recent frames. A leftover file does no harm.

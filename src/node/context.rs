@@ -31,6 +31,7 @@ impl Context<'_> {
     /// deletes, so a key could otherwise fall into doubt between this check and the read.
     #[inline(always)]
     pub(crate) fn reveal_keys(&mut self, keys: &[&[u8]], position: LogPosition) -> Result<()> {
+        debug_assert!(keys.iter().all(|key| self.node.store.is_locked(key)));
         self.dependencies.depend_on_keys(self.node.log(), keys, position)
     }
 

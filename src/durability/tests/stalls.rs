@@ -76,8 +76,8 @@ fn a_hang_in_either_step_of_a_rotation_is_a_stall() {
         log.create_segment(log.reserve_numbers()).unwrap();
     });
     assert_stall_is_reported(hanging_fsync(), |log| {
-        let _fsync_guard = log.fsync_lock.lock().unwrap();
-        log.trim_and_fsync(&mut log.current.lock().unwrap()).unwrap();
+        let fsync_guard = log.fsync_lock.lock().unwrap();
+        log.trim_and_fsync(&fsync_guard, &mut log.current.lock().unwrap()).unwrap();
     });
 }
 
