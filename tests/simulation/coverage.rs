@@ -4,7 +4,8 @@
 //! tombstone, and a small change to a timeout could cause that without anyone noticing. So the
 //! simulations count such events, and a test with many seeds fails if one of them never occurs.
 //! The groups `JOINING`, `OUTAGES` and `…_SIZE_LIMITS` have schedules that aim at their events, so
-//! even the few seeds of a debug build must reach those.
+//! even the few seeds of a debug build must reach those. They must also reach the `…_RACES`, in
+//! which a client writes a key on which a background job is working.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ events! {
     JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
         CrashAfterFirstBatch, BatchRefused;
     OUTAGES: CatchUpAwaited, EqualTimestampsCompared;
+    ANTI_ENTROPY_RACES: WriteDuringRound;
 
     RAFT: ClusterFounded, MessageBlocked, Partition, Killed, PowerLost, UnsyncedRecordsLost, Paused,
         DiskSpeedChanged, DiskFailed, DiskRecovered, Compacted, TransferStarted, TransferMerged,
@@ -45,6 +47,7 @@ events! {
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped;
     RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
     TRANSFER_SIZE_LIMITS: TransferSplit;
+    TRANSFER_RACES: WriteDuringTransfer;
 }
 
 /// How often each event has occurred, in one run or in several.

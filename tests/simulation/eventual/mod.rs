@@ -68,8 +68,8 @@ use std::collections::BTreeSet;
 use kvstore::store::digest::{bucket_of, key_hash, shard_of};
 
 use crate::coverage::{
-    Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS, EXPIRY_UPDATES, JOINING, NETWORK, OUTAGES,
-    TWO_CLUSTERS,
+    ANTI_ENTROPY_RACES, Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS, EXPIRY_UPDATES, JOINING, NETWORK,
+    OUTAGES, TWO_CLUSTERS,
 };
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
@@ -88,6 +88,7 @@ fn clusters_converge_through_any_faults() {
     coverage.assert_covers(NETWORK, 1_000);
     coverage.assert_covers(EVENTUAL, 1_000);
     coverage.assert_covers(EVENTUAL_SIZE_LIMITS, 3);
+    coverage.assert_covers(ANTI_ENTROPY_RACES, 3);
 }
 
 #[test]
@@ -164,6 +165,7 @@ schedules! {
 
     deletes::a_delete_survives_waiting_in_a_change_queue: 1, 20;
     deletes::tombstones_are_kept_only_while_a_member_is_offline: 1, 1;
+    deletes::a_new_value_survives_the_collection_of_its_keys_tombstone: 1, 20;
     deletes::a_delete_survives_an_empty_and_a_stale_node: 1, 200;
     deletes::a_delete_survives_restarts_while_a_member_is_offline: 1, 1;
     deletes::a_tombstone_is_kept_for_a_member_that_cannot_be_dialed: 1, 1;

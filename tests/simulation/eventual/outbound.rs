@@ -62,6 +62,18 @@ impl Link {
         Link { dialer, outbound: None }
     }
 
+    /// Returns whether an anti-entropy round is waiting for a reply about this shard.
+    pub fn is_comparing(&self, shard: usize) -> bool {
+        let Some(Outbound { pending: Some(pending), .. }) = &self.outbound else {
+            return false;
+        };
+        pending.requests.iter().any(|request| match request {
+            PeerRequest::BucketDigests(index) => *index == shard,
+            PeerRequest::Versions(cursor) => cursor.shard == shard,
+            _ => false,
+        })
+    }
+
     pub fn connection(&self) -> Option<Connection> {
         self.outbound.as_ref().map(|outbound| outbound.connection)
     }

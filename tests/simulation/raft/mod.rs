@@ -83,10 +83,15 @@ mod schedule;
 mod storage;
 mod workload;
 
-use crate::coverage::{Coverage, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_SIZE_LIMITS};
+use crate::coverage::{
+    Coverage, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_RACES, TRANSFER_SIZE_LIMITS,
+};
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use cluster::Cluster;
-use schedule::{join_with_large_values, random_faults, random_faults_with_large_values};
+use schedule::{
+    join_while_clients_write, join_with_large_values, random_faults,
+    random_faults_with_large_values,
+};
 
 /// With fewer runs than this, a rare event may be missing by chance, so coverage is not checked.
 const COVERAGE_RUNS_MIN: u64 = 1_000;
@@ -118,6 +123,13 @@ fn clusters_agree_when_a_transfer_is_split() {
     let simulate = |seed| Cluster::simulate(join_with_large_values, seed, Bug::None);
     let seeds = first_seeds(2, 30);
     assert_seeds_pass(seeds.clone(), &simulate).assert_covers(TRANSFER_SIZE_LIMITS, seeds.end);
+}
+
+#[test]
+fn clusters_agree_when_clients_write_during_a_transfer() {
+    let simulate = |seed| Cluster::simulate(join_while_clients_write, seed, Bug::None);
+    let seeds = first_seeds(16, 100);
+    assert_seeds_pass(seeds.clone(), &simulate).assert_covers(TRANSFER_RACES, seeds.end);
 }
 
 #[test]

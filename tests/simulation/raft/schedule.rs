@@ -49,25 +49,40 @@ pub fn random_faults_with_large_values(cluster: &mut Cluster) {
 
 /// A node joins during random faults, and needs more data than one batch of a transfer holds.
 pub fn join_with_large_values(cluster: &mut Cluster) {
-    const STEPS: u64 = 300;
-    const STEPS_PER_FAULT: u64 = 50;
-
+    // Two values fill a batch. The clients stay stopped, so that all three keys keep their values.
     cluster.clients.padding = vec![0; TRANSFER_BATCH_BYTES / 2];
+    fill_and_compact(cluster);
+    join_during_faults(cluster);
+}
+
+/// A node joins during random faults, while clients overwrite the keys that its transfer sends.
+pub fn join_while_clients_write(cluster: &mut Cluster) {
+    fill_and_compact(cluster);
+    cluster.clients.are_stopped = false;
+    join_during_faults(cluster);
+}
+
+/// Starts a cluster in which every key has a value that is in no log. Leaves the clients stopped.
+fn fill_and_compact(cluster: &mut Cluster) {
     cluster.heal_network();
     configure_and_start(cluster);
     cluster.heal();
 
-    // Two values fill a batch, so write until the third key has a value too.
     while KEYS.iter().any(|key| cluster.machines[0].store.get(key.as_bytes()).is_none()) {
         cluster.check_liveness();
     }
 
-    // After this, no log has those writes. The clients are stopped, so the values stay.
     for node in cluster.node_indexes() {
         cluster.compact_log(node);
         cluster.kill(node);
         cluster.start_if_down(node);
     }
+}
+
+fn join_during_faults(cluster: &mut Cluster) {
+    const STEPS: u64 = 300;
+    const STEPS_PER_FAULT: u64 = 50;
+
     cluster.add_node(PersistentState::default());
     cluster.run_with_faults(STEPS, STEPS_PER_FAULT);
 

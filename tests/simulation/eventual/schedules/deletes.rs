@@ -13,7 +13,7 @@ use crate::eventual::Bug;
 use crate::eventual::clients::{KEYS, Key, Request};
 use crate::eventual::cluster::Cluster;
 use crate::eventual::machine::Storage::{Durable, InMemory};
-use crate::eventual::node::BATCH_BYTES;
+use crate::eventual::node::{BATCH_BYTES, has_value};
 use crate::eventual::transport::Message;
 use crate::network::NodeIndex;
 
@@ -89,6 +89,43 @@ pub fn tombstones_are_kept_only_while_a_member_is_offline(cluster: &mut Cluster)
     cluster.heal_network();
     cluster.run_until(30_000, 100, has_no_records);
     assert!(has_no_records(cluster));
+}
+
+/// The nodes drop a tombstone at different times. A client sets the key again before, between or
+/// after those, on a node that may or may not still have the tombstone.
+pub fn a_new_value_survives_the_collection_of_its_keys_tombstone(cluster: &mut Cluster) {
+    const NODES: usize = 3;
+
+    // With different start times, the nodes do their maintenance at different times too.
+    cluster.heal_network();
+    cluster.add_node(Durable, &[]);
+    for storage in [Durable, InMemory] {
+        cluster.run_for(300, 50);
+        cluster.add_node(storage, &[A]);
+    }
+    cluster.run_for(10_000, 100);
+
+    let count_copies =
+        |cluster: &Cluster| cluster.nodes.iter().filter(|node| node.version(KEY).is_some()).count();
+    let mut has_written_in_between = false;
+
+    for tombstones_left in (0..=NODES).cycle().take(8) {
+        let deleter = cluster.net.pick_index(NODES);
+        cluster.delete(deleter, KEY);
+        cluster.run_for(500, 50);
+        cluster.run_until(20_000, 20, |cluster| count_copies(cluster) <= tombstones_left);
+        has_written_in_between |= (1..NODES).contains(&count_copies(cluster));
+
+        let writer = cluster.net.pick_index(NODES);
+        cluster.write(writer, KEY, Request::PutNumber(tombstones_left as u64));
+        cluster.run_for(6_000, 100);
+        for node in &cluster.nodes {
+            assert!(has_value(&node.store, KEY), "node {} has lost the new value", node.id());
+        }
+    }
+
+    assert!(has_written_in_between, "all nodes drop each tombstone at the same time");
+    cluster.check_convergence();
 }
 
 /// C misses a delete for longer than the grace period, and B restarts empty. C sends the old value
