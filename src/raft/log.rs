@@ -236,6 +236,7 @@ mod tests {
         log.compact(6, 0);
         let terms = [3, 4, 5, 6, 7].map(|index| log.term_at(index));
         assert_eq!(terms, [None, None, None, Some(2), None]);
+        assert_eq!(log.bytes, 0, "an empty log takes no memory");
     }
 
     /// An `INCR` makes a command of about 40 bytes, which is the smaller part of its entry.

@@ -11,11 +11,15 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use super::recover_raft_log;
 use crate::base::error::{Code, Error, Result};
-use crate::base::types::NodeId;
+use crate::base::types::{Index, NodeId};
 use crate::command::operation::{Action, Mutation, OpResult, Operation};
 use crate::config::{Configuration, Limits, Settings};
-use crate::consensus::wal_format::encode;
+use crate::consensus::log_budget::retained_log_bytes;
+use crate::consensus::wal_format::{encode, encode_commit};
+use crate::durability::replay::RecordBatch;
+use crate::durability::segment::{SegmentKind, SegmentName};
 use crate::durability::{Durability, RecoveryTarget};
 use crate::node::peer_requests::PeerSession;
 use crate::node::statistics::help_text;
@@ -24,8 +28,9 @@ use crate::node::{ConnectionState, Node, PeerStatus};
 use crate::peers::messages::hello::{Hello, HelloRecipient};
 use crate::peers::messages::requests::PeerRequest;
 use crate::protocol::resp::Parser;
-use crate::raft::WalRecord;
+use crate::raft::{Entry, Payload, WalRecord};
 use crate::store::KeyValueStore;
+use crate::store::record::Record;
 use crate::store::version::Version;
 
 /// The address that the node under test is told it listens on. No test connects to it.
@@ -300,4 +305,36 @@ fn the_manual_explains_every_metric_and_no_other() {
         names.len(),
         "src/book/manual/metrics.md explains a metric that does not exist"
     );
+}
+
+/// The peak of a restart counts too when a machine is sized.
+#[test]
+fn a_raft_node_with_a_memory_limit_recovers_less_of_its_log_into_memory() {
+    const ENTRY_COUNT: Index = 6;
+
+    let configuration = Configuration { memory_bytes_max: 1, ..Configuration::default() };
+    let value = vec![0; retained_log_bytes(&configuration) / 2];
+
+    let mut records = Vec::new();
+    encode(&WalRecord::HardState { term: 1, voted_for: None }, &mut records);
+    for index in 1..=ENTRY_COUNT {
+        let version = Version::from_raft(index, 0, 1);
+        let mut command = Vec::new();
+        Record { version, key: b"k", value: Some(&value), expiry_ms: None }.encode(&mut command);
+
+        let entry = Entry { index, term: 1, payload: Payload::Command(command) };
+        encode(&WalRecord::Entry(Arc::new(entry)), &mut records);
+        records.extend(encode_commit(index));
+    }
+    let name = SegmentName { number: 1, kind: SegmentKind::RaftLog };
+    let batch = RecordBatch { name, offset: 0, records };
+
+    let (state, ()) = recover_raft_log(&Arc::default(), &configuration, |target| match target {
+        RecoveryTarget::ReplicatedLog(replay) => replay(Some(&batch)),
+        _ => unreachable!("a Raft node replays its log"),
+    })
+    .unwrap();
+
+    // Recovery lets the log grow to twice the budget.
+    assert!(state.entries.len() < 4, "{} entries are in memory", state.entries.len());
 }

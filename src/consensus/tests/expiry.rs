@@ -154,6 +154,22 @@ fn a_leader_searches_a_large_shard_for_one_key_only_if_that_is_urgent() {
 }
 
 #[test]
+fn an_urgent_step_deletes_the_one_expired_key_of_a_large_shard() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let node = serve_clients(&leader);
+    fill_and_search_first_shard(&node.store);
+    let replicator = RaftReplicator { consensus: Arc::clone(&leader.consensus) };
+
+    let step = TestClient::spawn(&leader, move |_| {
+        Ok(replicator.delete_expired(&node, &mut (0..SHARDS), Pace::Urgent))
+    });
+    assert!(step.is_held_back(), "the step has deleted nothing");
+    commit_all(&leader, &mut link);
+
+    assert_eq!(step.result().expect("a step does not fail"), 1);
+}
+
+#[test]
 fn a_read_has_the_leader_delete_an_expired_value_instead_of_returning_it() {
     let (leader, _link) = elected_leader(&ModelDisk::default());
     put(&leader, b"session", LONG_AGO_MS);

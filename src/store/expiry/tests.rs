@@ -92,6 +92,35 @@ fn a_large_shard_with_few_expiries_is_searched_once_in_ten_seconds() {
     assert_eq!(shard.searches as u64, INTERVALS);
 }
 
+/// This is an idle cache whose keys expire within an hour.
+#[test]
+fn values_that_expire_much_later_do_not_make_a_search_worthwhile() {
+    let mut shard = TestShard::with_lasting_values(0, 1);
+    for _ in 0..LARGE_SHARD_ENTRIES {
+        shard.put(1, Some(3_600_000));
+    }
+    shard.put(1, Some(PASS_MS));
+    shard.put(1, Some(2 * PASS_MS));
+
+    // The first search finds out when the new values expire.
+    assert_eq!(shard.run_pass(Pace::Economical), 1);
+    assert_eq!(shard.run_pass(Pace::Economical), 0);
+}
+
+#[test]
+fn many_values_that_expire_soon_after_a_search_are_worth_another() {
+    const EXPIRING_VALUES: usize = LARGE_SHARD_ENTRIES / 4;
+
+    let mut shard = TestShard::with_lasting_values(LARGE_SHARD_ENTRIES, 10_000);
+    shard.put(1, Some(PASS_MS));
+    for _ in 0..EXPIRING_VALUES {
+        shard.put(1, Some(2 * PASS_MS));
+    }
+
+    assert_eq!(shard.run_pass(Pace::Economical), 1);
+    assert_eq!(shard.run_pass(Pace::Economical), EXPIRING_VALUES);
+}
+
 #[test]
 fn a_small_shard_is_searched_in_the_next_pass() {
     let mut shard = TestShard::with_lasting_values(SMALL_SHARD_ENTRIES_MAX - 1, 1);
@@ -170,4 +199,28 @@ fn expired_keys_beyond_the_limit_are_returned_by_the_next_call() {
             assert!(store.expire(&key, START_MS, keep_tombstone));
         }
     }
+}
+
+/// The expired keys are too small a share of this shard to be worth a search of their own.
+#[test]
+fn a_search_that_stops_at_the_limit_is_due_again_at_once() {
+    const LONG_KEYS: usize = 20;
+    const LONG_KEY_BYTES: usize = 60_000;
+
+    let store = KeyValueStore::new();
+    let version = Version { time: 1, origin: 1 };
+    let value = vec![0; 2 * LONG_KEY_BYTES];
+    let keys = make_keys_in_one_bucket(LONG_KEYS, LONG_KEY_BYTES);
+    for key in &keys {
+        store.apply_record(&Record { version, key, value: Some(b"v"), expiry_ms: Some(START_MS) });
+    }
+
+    let shard = shard_of(key_hash(&keys[0]));
+    let short_keys = (0..u32::MAX).map(u32::to_le_bytes);
+    for key in short_keys.filter(|key| shard_of(key_hash(key)) == shard).take(10 * LONG_KEYS) {
+        store.apply_record(&Record { version, key: &key, value: Some(&value), expiry_ms: None });
+    }
+
+    assert!(store.expired(shard, START_MS).len() < LONG_KEYS);
+    assert!(store.is_search_due(shard, START_MS, Pace::Economical));
 }

@@ -55,6 +55,12 @@ fn a_burst_of_connections_waits_in_the_listen_backlog() {
 /// In an application's pool, each connection carries a large value sooner or later.
 #[test]
 fn an_idle_connection_frees_the_buffers_of_a_large_value() {
+    check_buffers_are_freed(|connection, value| connection.set("page", value));
+    check_buffers_are_freed(|connection, value| connection.expect_value("page", value));
+}
+
+/// Has each connection of a pool `carry` a large value, in one direction.
+fn check_buffers_are_freed(carry: fn(&mut RawConnection, &[u8])) {
     const POOL_SIZE: u64 = 100;
     // A freed buffer leaves the two pages that it shares with its neighbours.
     const SHARED_PAGES_BYTES: u64 = 16 * 1024;
@@ -68,8 +74,7 @@ fn an_idle_connection_frees_the_buffers_of_a_large_value() {
 
     let mut pool: Vec<RawConnection> = (0..POOL_SIZE).map(|_| server.connect()).collect();
     for connection in &mut pool {
-        connection.set("page", &value);
-        connection.expect_value("page", &value);
+        carry(connection, &value);
     }
 
     let bytes_max = bytes_before + POOL_SIZE * (BYTES_PER_CONNECTION_MAX + SHARED_PAGES_BYTES);

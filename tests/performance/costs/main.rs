@@ -5,11 +5,14 @@
 //!   `system_calls.rs`.
 //! - Idle connections need little memory and do not slow other clients down, and a burst of new
 //!   connections is not turned away: `connections.rs`.
+//! - The threads share one arena of the allocator: `arenas.rs`.
 //! - A full node stays within the manual's rule for sizing a machine: `sizing.rs`.
 //!
 //! These tests are a separate binary, so that other tests do not disturb their measurements.
 
 mod allocations;
+#[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+mod arenas;
 #[path = "../../common/mod.rs"]
 mod common;
 mod connections;

@@ -92,6 +92,23 @@ fn idle_clients_stay_unless_there_is_an_idle_timeout() {
     without_timeout.assert_reply("PING\n", "PONG\n");
 }
 
+/// A connection with large buffers waits in two steps, the first of which takes a second.
+#[test]
+fn the_idle_timeout_also_closes_a_connection_that_has_carried_a_large_value() {
+    for timeout_secs in [1, 2] {
+        let mut server = Server::start(&["--idle-timeout", &timeout_secs.to_string()]);
+        let request = encode_pipeline(&format!("SET page {}", "v".repeat(100_000)));
+
+        let connected_at = Instant::now();
+        let mut connection = server.connect();
+        connection.send(request);
+        connection.read_to_end();
+
+        assert!(connected_at.elapsed().as_secs() >= timeout_secs);
+        assert!(server.is_running());
+    }
+}
+
 /// After a second without input, a connection frees its large buffers.
 #[test]
 fn a_pause_after_a_large_value_loses_neither_a_partial_request_nor_the_connection() {

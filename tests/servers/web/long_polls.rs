@@ -64,6 +64,14 @@ fn no_change_is_missed() {
 }
 
 #[test]
+fn a_long_poll_does_not_wait_for_an_expiry_beyond_its_timeout() {
+    let (server, mut connection) = start_and_connect(&[]);
+    connection.check("SET k v EX 3600 -> +OK");
+
+    assert_eq!(long_poll(&mut server.connect(), "*", 1).status, 304);
+}
+
+#[test]
 fn a_long_poll_times_out_with_304_and_does_not_count_as_latency() {
     // The node responds after nine tenths of the time, before a client or a proxy gives up.
     const ONE_SECOND_WAIT_MS: Range<u128> = 900..1_000;
