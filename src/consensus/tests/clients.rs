@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::config::Settings;
+use crate::consensus::clients::forward_script::ScriptCall;
 use crate::consensus::replicator::RaftReplicator;
 use crate::consensus::state_machine::request::{AtomicRequest, Proposal};
 use crate::node::Node;
@@ -77,6 +78,17 @@ pub(super) fn finish(node: &TestNode, mut batch: ClientBatch) -> TestClient<()> 
 pub(super) fn set_request(key: &[u8]) -> AtomicRequest<'_> {
     let mutations = vec![Mutation::Key(Operation::put(key, b"1"))];
     AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() }
+}
+
+/// Returns a call of a script without arguments, from a client with the default settings.
+pub(super) fn script_call(source: &str) -> ScriptCall<'_> {
+    ScriptCall {
+        source: source.as_bytes(),
+        keys: Vec::new(),
+        arguments: Vec::new(),
+        database: 0,
+        format: ReplyFormat::Resp2,
+    }
 }
 
 /// Returns the message in which a follower forwards a write of its client.

@@ -3,13 +3,15 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use super::clients::{TestClient, serve_clients};
-use super::links::{FOLLOWER_TERM, TestLink, depose, follower_of_node_2};
+use super::clients::{TestClient, script_call, serve_clients};
+use super::links::{FOLLOWER_TERM, TestLink, depose, elected_leader, follower_of_node_2};
 use super::reads::confirm;
 use super::*;
+use crate::config::VALUE_BYTES_MAX;
+use crate::consensus::clients::forward::RETRY_DELAY;
 use crate::consensus::clients::forward_script::{self, ScriptCall, ScriptOutcome};
 use crate::consensus::state_machine::request::Proposal;
-use crate::node::Node;
+use crate::node::{ConnectionState, Node};
 use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 use crate::protocol::resp::client::encode_request;
 use crate::server::connection::serve_connection;
@@ -99,19 +101,9 @@ fn encode(request: &str) -> Vec<u8> {
     encode_request(&args)
 }
 
-fn script_call() -> ScriptCall<'static> {
-    ScriptCall {
-        source: SCRIPT.as_bytes(),
-        keys: Vec::new(),
-        arguments: Vec::new(),
-        database: 0,
-        format: ReplyFormat::Resp2,
-    }
-}
-
 fn script_message() -> PeerRequest {
     let mut proposal = Proposal::default();
-    proposal.push(&script_call().to_request());
+    proposal.push(&script_call(SCRIPT).to_request());
     PeerRequest::Forward { wants_read: false, proposals: proposal.bytes().to_vec() }
 }
 
@@ -184,6 +176,57 @@ fn a_script_that_was_deferred_or_has_conflicted_is_forwarded_again() {
     assert_eq!(scene.read_replies(), [":10"]);
 }
 
+/// Without a pause between its attempts, a slow script could keep the leader busy all that time.
+#[test]
+fn a_script_that_keeps_conflicting_on_the_leader_pauses_and_in_the_end_gives_up() {
+    let mut scene = Scene::with_forwarded_script(&[]);
+    scene.commit(SCRIPT_INDEX, "9");
+
+    let started_at = Instant::now();
+    let mut attempts = 1;
+    scene.report(ScriptOutcome::Conflicted);
+    wait_for("the follower to give up", || {
+        if scene.link.try_receive().is_some() {
+            assert!(started_at.elapsed() >= attempts * RETRY_DELAY, "the follower has not paused");
+            attempts += 1;
+            scene.report(ScriptOutcome::Conflicted);
+        }
+        scene.connection.is_finished().then_some(())
+    });
+
+    let replies = scene.read_replies();
+    assert!(replies[0].starts_with("-ERR the script could not commit"), "{replies:?}");
+    assert!(replies[0].ends_with("(nothing was changed)"), "{replies:?}");
+}
+
+/// The leader would refuse the message, and break the link that all clients share.
+#[test]
+fn a_script_that_is_too_large_for_a_message_stays_on_the_follower() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+
+    let client = TestClient::spawn(&follower, |consensus| {
+        let argument = vec![0; VALUE_BYTES_MAX];
+        let call = ScriptCall { arguments: vec![&argument], ..script_call(SCRIPT) };
+        forward_script::forward(&call, &mut consensus.new_batch())
+    });
+    wait_for("the follower to decide", || {
+        assert!(link.try_receive().is_none(), "the script was forwarded");
+        client.is_finished().then_some(())
+    });
+
+    assert_eq!(client.result().expect("nothing has failed"), ScriptOutcome::Declined);
+}
+
+#[test]
+fn a_leader_does_not_forward_a_script_to_itself() {
+    let (leader, _link) = elected_leader(&ModelDisk::default());
+    let state = &mut ConnectionState::default();
+
+    let outcome = serve_clients(&leader).forward_script(&script_call(SCRIPT), state);
+
+    assert_eq!(outcome.expect("nothing has failed"), ScriptOutcome::Declined);
+}
+
 #[test]
 fn a_run_on_the_leader_may_outlast_the_request_timeout() {
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(10);
@@ -199,7 +242,7 @@ fn a_run_on_the_leader_may_outlast_the_request_timeout() {
     let mut link = TestLink::connect(&follower, LEADER_ID);
 
     let client = TestClient::spawn(&follower, |consensus| {
-        forward_script::forward(&script_call(), &mut consensus.new_batch())
+        forward_script::forward(&script_call(SCRIPT), &mut consensus.new_batch())
     });
     link.receive();
     thread::sleep(10 * REQUEST_TIMEOUT);

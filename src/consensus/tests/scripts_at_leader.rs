@@ -3,16 +3,18 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::clients::{serve_clients_with, set_request, write};
+use super::clients::{script_call, serve_clients_with, set_request, write};
 use super::links::{TestLink, commit_all, depose, elect, elected_leader};
 use super::*;
+use crate::command::operation::{Mutation, Operation, ResultKind};
+use crate::config::VALUE_BYTES_MAX;
 use crate::consensus::clients::forward_script::{ScriptCall, ScriptOutcome};
-use crate::consensus::clients::run_scripts::{ScriptReads, ScriptResult};
+use crate::consensus::clients::run_scripts::{Interpreter, ScriptResult, ScriptWrite};
 use crate::consensus::peer_requests::PeerRequests;
 use crate::consensus::state_machine::request::{AtomicRequest, FORWARD_BYTES_MAX, Proposal};
 use crate::lua;
 use crate::node::Node;
-use crate::peers::messages::raft_messages::ForwardReply;
+use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 
 const INCREMENT: &str = "return redis.call('INCR', 'k')";
 const READ: &str = "return redis.call('GET', 'k')";
@@ -49,11 +51,24 @@ impl Scene {
         self.forward_with(requests, |_| ()).expect("the leader replies")
     }
 
-    /// Sends one message, which has a proposal for each of `requests` and asks for a read index.
     fn forward_with(
         &self,
         requests: &[AtomicRequest],
         interfere: impl Fn(Moment),
+    ) -> Result<ForwardReply> {
+        self.forward_to(requests, &|call, reads| {
+            interfere(Moment::BeforeRun);
+            let result = lua::run_for_follower(&self.node, call, reads);
+            interfere(Moment::BeforeAppend);
+            result
+        })
+    }
+
+    /// Sends one message, which has a proposal for each of `requests` and asks for a read index.
+    fn forward_to(
+        &self,
+        requests: &[AtomicRequest],
+        interpreter: &Interpreter,
     ) -> Result<ForwardReply> {
         let mut proposals = Vec::new();
         for request in requests {
@@ -63,18 +78,12 @@ impl Scene {
         }
         let message = PeerRequest::Forward { wants_read: true, proposals };
 
-        let interpreter = |call: &ScriptCall, reads: &mut ScriptReads| -> Option<ScriptResult> {
-            interfere(Moment::BeforeRun);
-            let result = lua::run_for_follower(&self.node, call, reads);
-            interfere(Moment::BeforeAppend);
-            result
-        };
         let handler = PeerRequests {
             script_time_slice: self.time_slice,
             ..self.leader.consensus.peer_requests(&self.leader.connections[&FOLLOWER_ID])
         };
 
-        let encoded = handler.handle(message.clone(), || true, &interpreter)?;
+        let encoded = handler.handle(message.clone(), || true, interpreter)?;
         match decode_reply(&message, &encoded) {
             PeerReply::Forward(reply) => Ok(reply),
             other => panic!("this is not a reply to FORWARD: {other:?}"),
@@ -102,14 +111,7 @@ impl Scene {
 }
 
 fn script(source: &str) -> AtomicRequest<'_> {
-    let call = ScriptCall {
-        source: source.as_bytes(),
-        keys: Vec::new(),
-        arguments: Vec::new(),
-        database: 0,
-        format: ReplyFormat::Resp2,
-    };
-    call.to_request()
+    script_call(source).to_request()
 }
 
 fn appended(reply: &str) -> OpResult {
@@ -131,6 +133,66 @@ fn the_scripts_of_a_message_build_on_each_other_and_share_an_entry_with_its_writ
     assert_eq!(reply.appended.map(|range| range.last_index), Some(next_index));
     assert_eq!(scene.commit_and_read_key().as_deref(), Some("3"));
     assert_eq!(contents_of(&scene.node.store).len(), 1, "a field of a script was stored");
+}
+
+#[test]
+fn a_script_runs_with_the_arguments_and_the_settings_of_its_client() {
+    let scene = Scene::start();
+    let source = "return {KEYS[1], KEYS[2], ARGV[1], ARGV[2], redis.call('GET', 'k')}";
+    let call = ScriptCall {
+        keys: vec![b"a", b"b"],
+        arguments: vec![b"c", b"d"],
+        database: 1,
+        format: ReplyFormat::Resp3,
+        ..script_call(source)
+    };
+
+    // The key exists only in database 0.
+    let reply = scene.forward(&[set_request(b"k"), call.to_request()]);
+
+    let expected = "*5 $1 a $1 b $1 c $1 d _".replace(' ', "\r\n");
+    assert_eq!(reply.results[1], appended(&expected));
+}
+
+#[test]
+fn a_script_for_a_database_that_the_leader_lacks_is_declined() {
+    let scene = Scene::start();
+    let call = ScriptCall { database: u8::MAX, ..script_call(INCREMENT) };
+
+    assert_eq!(scene.forward(&[call.to_request()]).results, [OpResult::Null]);
+}
+
+#[test]
+fn a_script_stores_its_deletes_but_not_what_it_has_only_read() {
+    let scene = Scene::start();
+    scene.forward(&[set_request(b"k"), set_request(b"other")]);
+    scene.commit_and_read_key();
+    let version_of_other = scene.node.store.version(b"other");
+
+    scene.forward(&[script("redis.call('GET', 'other') redis.call('DEL', 'k')")]);
+
+    assert_eq!(scene.commit_and_read_key(), None);
+    assert_eq!(scene.node.store.version(b"other"), version_of_other);
+}
+
+/// The message's write is in one entry, and its script in the next.
+#[test]
+fn the_follower_hears_of_all_entries_of_its_message_and_of_their_commit() {
+    let scene = Scene::start();
+    let first_index = scene.last_index() + 1;
+    let last_index = first_index + 1;
+    let link = || scene.link.borrow_mut();
+
+    let reply = scene.forward_with(&[set_request(b"k"), script(INCREMENT)], |moment| {
+        if moment == Moment::BeforeRun {
+            commit_all(&scene.leader, &mut link());
+            link().accept_append();
+        }
+    });
+    assert_eq!(reply.expect("a reply").appended, Some(AppendedRange { first_index, last_index }));
+
+    commit_all(&scene.leader, &mut link());
+    assert!(link().try_receive().is_some(), "the follower has to wait for a heartbeat");
 }
 
 /// Each script sees a value that is not committed, from an entry after the one of its marker.
@@ -175,6 +237,20 @@ fn a_script_whose_key_changes_during_its_run_is_run_again() {
 
     assert_eq!(reply.expect("the leader replies").results, [appended(":2")]);
     assert_eq!(scene.commit_and_read_key().as_deref(), Some("2"));
+}
+
+#[test]
+fn a_script_that_has_conflicted_runs_again_only_after_the_others() {
+    let scene = Scene::start();
+    let has_interfered = Cell::new(false);
+
+    let reply = scene.forward_with(&[script(INCREMENT), script(INCREMENT)], |moment| {
+        if moment == Moment::BeforeAppend && !has_interfered.replace(true) {
+            scene.overwrite_key();
+        }
+    });
+
+    assert_eq!(reply.expect("the leader replies").results, [appended(":3"), appended(":2")]);
 }
 
 /// The aborted run has an entry, and a reply with an entry but no result would be malformed.
@@ -222,6 +298,43 @@ fn replies_that_are_too_long_only_together_defer_the_next_script() {
 
     assert!(reply.results[1].size_bytes() > FORWARD_BYTES_MAX / 2);
     assert_eq!(reply.results[2], ScriptOutcome::Deferred.into_result());
+}
+
+/// The leader accepts nothing after the long result, so the follower will send the last script
+/// again.
+#[test]
+fn a_long_result_of_a_transaction_leaves_no_room_for_any_script() {
+    let scene = Scene::start();
+    let value = vec![b'v'; FORWARD_BYTES_MAX + 1];
+    apply_all(&[key_entry(1, 1, b"long", Some(&value))], &scene.node.store);
+    let read = Mutation::Key(Operation::read(b"long", ResultKind::OldValue));
+    let transaction = AtomicRequest { mutations: vec![read], ..set_request(b"") };
+
+    let reply = scene.forward(&[script(READ), transaction, script(READ)]);
+
+    assert_eq!(reply.results.len(), 2);
+    assert_eq!(reply.results[0], ScriptOutcome::Deferred.into_result());
+}
+
+/// A real script would need seconds to build such results.
+#[test]
+fn a_script_is_declined_if_its_reply_or_its_writes_are_too_large_to_deliver() {
+    let scene = Scene::start();
+    let write = |key: &[u8], value_bytes| ScriptWrite {
+        key: key.to_vec(),
+        value: Some(vec![0; value_bytes]),
+        expiry_ms: None,
+    };
+
+    for (value_bytes, reply_bytes) in [(1, VALUE_BYTES_MAX + 1), (VALUE_BYTES_MAX, 1)] {
+        let reply = scene.forward_to(&[script(INCREMENT)], &|_, _| {
+            let writes = vec![write(b"k", value_bytes), write(b"other", value_bytes)];
+            Some(ScriptResult { writes, reply: vec![0; reply_bytes] })
+        });
+
+        assert!(reply.expect("the leader replies").results == [OpResult::Null]);
+        assert_eq!(scene.commit_and_read_key(), None);
+    }
 }
 
 /// The follower has told its client that the outcome is unknown. That client may have read through
