@@ -228,8 +228,10 @@ mod tests {
 
     #[test]
     fn a_chunk_of_long_keys_ends_early_but_not_between_keys_with_the_same_cursor() {
-        let key = vec![b'k'; CHUNK_BYTES_MAX / 2];
-        let candidates = [1, 2, 2, 3].map(|cursor| Candidate { cursor, key: &key });
+        // The short keys would fit beside the first one, but must not overtake the second.
+        let long = vec![b'k'; CHUNK_BYTES_MAX * 2 / 3];
+        let keys: [(u64, &[u8]); 4] = [(1, &long), (2, &long), (2, b"k"), (3, b"k")];
+        let candidates = keys.map(|(cursor, key)| Candidate { cursor, key });
 
         let cursors: Vec<u64> = copy_keys(&candidates).iter().map(|(cursor, _)| *cursor).collect();
 

@@ -18,7 +18,7 @@
 //! Tests run in parallel, so each has its own ports and directories, and its processes are killed
 //! when their handles are dropped. Helpers panic on failure instead of returning errors.
 //!
-//! Tests that need no server include `machine.rs`, `skip.rs` or `sources.rs` alone, by its path.
+//! Tests that need no server include a single file, such as `machine.rs` or `skip.rs`, by its path.
 
 // Each test target compiles this module separately, and uses only a part of it.
 #![allow(dead_code, unused_imports, unused_macros)]
@@ -54,6 +54,7 @@ pub mod sources;
 mod status;
 mod terminal;
 mod transcript;
+pub mod uneven;
 mod wait;
 mod writers;
 

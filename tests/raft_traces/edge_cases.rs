@@ -9,6 +9,7 @@ use kvstore::raft::{
 };
 
 use crate::cluster::{Cluster, append_entries, entry_id};
+use crate::uneven::uneven_len;
 
 #[test]
 fn a_vote_counts_once_however_often_it_arrives() {
@@ -271,15 +272,15 @@ fn install_over_five_entries(base: EntryId) -> Cluster {
 fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
     // More than the 64 MiB that a leader normally retains.
     const WRITTEN_MIB: usize = 80;
-    let one_mib = vec![7; 1024 * 1024];
     let mut cluster = cluster_with_lagging_follower();
     let mut transfer = StateTransfer::default();
 
     cluster.replicate(1, &[2]).append(1, 3);
     let slow_step = cluster.send_transfer_step(1, 3, &mut transfer);
     let first_written = cluster.node(1).next_entry_id().index;
-    for _ in 0..WRITTEN_MIB {
-        cluster.forward_write(2, 1, Operation::put(b"large", &one_mib));
+    for number in 0..WRITTEN_MIB {
+        let value = vec![7; uneven_len(number, 1024 * 1024)];
+        cluster.forward_write(2, 1, Operation::put(b"large", &value));
         cluster.replicate(1, &[2]);
     }
     cluster.deliver_transfer_step(1, 3, &mut transfer, &slow_step);
@@ -300,8 +301,8 @@ fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
 /// Otherwise a follower whose transfer never ends would use up the leader's memory.
 #[test]
 fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
-    // Four of these fit into the limit of 256 MiB.
-    const COMMAND_BYTES: usize = 60 * 1024 * 1024;
+    // The last four fit into the limit of 256 MiB. So would the first, but a log has no gaps.
+    const COMMAND_MIB: [usize; 6] = [1, 100, 60, 1, 120, 60];
     let mut cluster = cluster_with_lagging_follower();
     cluster.replicate(1, &[2]).append(1, 3);
     cluster.send_transfer_step(1, 3, &mut StateTransfer::default());
@@ -309,8 +310,8 @@ fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
     // The test plays node 2 and the state machine. Zeros that are never read take no memory.
     let leader = cluster.machine_mut(1);
     let mut indexes = Vec::new();
-    for _ in 0..6 {
-        let index = leader.store_replica.raft.propose(vec![0; COMMAND_BYTES]).unwrap().index;
+    for mib in COMMAND_MIB {
+        let index = leader.store_replica.raft.propose(vec![0; mib * 1024 * 1024]).unwrap().index;
         leader.write();
         leader.sync(leader.disk.end());
 

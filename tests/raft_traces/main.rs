@@ -31,6 +31,8 @@ mod runner;
 #[path = "../common/sources.rs"]
 mod sources;
 mod timeouts;
+#[path = "../common/uneven.rs"]
+mod uneven;
 
 use std::fs;
 use std::path::{Path, PathBuf};

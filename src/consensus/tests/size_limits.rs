@@ -61,6 +61,7 @@ fn a_forwarded_write_is_reported_as_not_stored_only_if_all_its_entries_are_repla
     }
 }
 
+/// The last write would fit into the first message, but must not overtake the large one before it.
 #[test]
 fn a_long_pipeline_is_forwarded_in_order_and_its_reply_depends_on_every_message() {
     static VALUE: [u8; FORWARD_BYTES_MAX / 2] = [0; _];
@@ -69,18 +70,21 @@ fn a_long_pipeline_is_forwarded_in_order_and_its_reply_depends_on_every_message(
         let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
         let client = TestClient::spawn(&follower, |consensus| {
             let mut batch = consensus.new_batch();
-            batch.write(&mset_request(&["first"], &VALUE))?;
-            batch.write(&mset_request(&["second"], &VALUE))?;
+            for key in ["first", "second"] {
+                batch.write(&mset_request(&[key], &VALUE))?;
+                batch.write(&mset_request(&[key], b"1"))?;
+            }
             batch.finish()
         });
 
         for (key, index) in [("first", ENTRIES.first_index), ("second", ENTRIES.last_index)] {
             let mut proposal = Proposal::default();
             proposal.push(&mset_request(&[key], &VALUE));
+            proposal.push(&mset_request(&[key], b"1"));
             let proposals = proposal.bytes().to_vec();
 
             let expected = PeerRequest::Forward { wants_read: false, proposals };
-            assert!(link.receive() == expected, "the {key} write needs a message of its own");
+            assert!(link.receive() == expected, "the {key} key needs a message of its own");
             link.report_appended(index);
         }
 

@@ -1,6 +1,7 @@
 //! More data than fits into one batch of recovery, one write of a snapshot, or one frame.
 
 use super::*;
+use crate::base::uneven::uneven_len;
 use crate::durability::frame::Frames;
 use crate::durability::inspection::inspect;
 use crate::durability::recovery::BatchMerger;
@@ -46,8 +47,8 @@ fn the_batches_of_a_random_log_can_be_merged_in_any_order() {
     assert!(recover_values(&driver.disk).unwrap() == expected, "the workers recover other values");
 }
 
-/// Logs random writes, with large values among them. Each large value ends a batch, and gets its
-/// expiry in the next one.
+/// Logs random writes, with large values among them. Each large value has a frame of its own, which
+/// ends a batch, and gets its expiry in the next batch.
 fn write_random_log(large_value_count: usize, random: &mut Random) -> Driver {
     const WRITES_PER_BATCH: usize = 20;
 
@@ -56,6 +57,7 @@ fn write_random_log(large_value_count: usize, random: &mut Random) -> Driver {
         for _ in 0..WRITES_PER_BATCH {
             driver.random_write(random);
         }
+        driver.persist().unwrap();
 
         let key = format!("large{number}");
         driver.put(&key, &vec![b'.'; BATCH_BYTES]);
@@ -90,14 +92,14 @@ fn has_deferred_update(batch: &RecordBatch, store: &KeyValueStore) -> bool {
 
 #[test]
 fn a_snapshot_that_is_written_and_fsynced_in_parts_has_every_key() {
-    const VALUE_BYTES: usize = WRITE_THRESHOLD_BYTES / 4;
-    const VALUE_COUNT: usize = FSYNC_THRESHOLD_BYTES as usize / VALUE_BYTES + 1;
+    const MEAN_VALUE_BYTES: usize = WRITE_THRESHOLD_BYTES / 3;
+    const VALUE_COUNT: usize = FSYNC_THRESHOLD_BYTES as usize / MEAN_VALUE_BYTES + 1;
 
     // The values bypass the log, so that only the snapshot can bring them back.
     let driver = Driver::new(FsyncPolicy::Always);
     for number in 0..VALUE_COUNT {
         let key = format!("key{number}");
-        let value = vec![number as u8; VALUE_BYTES];
+        let value = vec![number as u8; uneven_len(number, MEAN_VALUE_BYTES)];
         let version = Version { time: 1, origin: 1 };
         let record = Record { version, key: key.as_bytes(), value: Some(&value), expiry_ms: None };
         driver.store.apply_record(&record);
@@ -120,8 +122,11 @@ fn a_record_that_would_make_a_frame_too_long_starts_the_next_one() {
     frames.frame_with_room_for(FRAME_BYTES_MAX - 1).push(b"b");
     frames.frame_with_room_for(FRAME_BYTES_MAX - 1).push(b"c");
 
+    // This record would fit into the first frame, but must not overtake the one before it.
+    frames.frame_with_room_for(1).push(b"d");
+
     let records: Vec<&[u8]> = frames.iter().map(|frame| frame.records()).collect();
-    assert_eq!(records, [&b"ab"[..], b"c"]);
+    assert_eq!(records, [b"ab", b"cd"]);
 
     frames.clear(0);
     assert_eq!(frames.records_len(), 0, "a frame would be written twice");

@@ -82,16 +82,20 @@ fn skipping_keeps_the_changes_after_the_checkpoint() {
 
 #[test]
 fn long_keys_are_limited_by_their_bytes() {
-    let key = vec![b'k'; 64 * 1024];
-    let keys_that_fit = LONG_KEY_BYTES_MAX / key.len();
+    const SHORT: &[u8] = &[b'k'; 100];
+    const LONG: &[u8] = &[b'k'; 64 * 1024];
+
+    // The last long key has to evict ten short ones, and the short key after it a long one.
+    let keys_that_fit = LONG_KEY_BYTES_MAX / LONG.len();
+    let keys = [vec![SHORT; 10], vec![LONG; keys_that_fit], vec![SHORT]].concat();
     let feed = ChangeFeed::new(usize::MAX);
     let mut queue = feed.subscribe();
 
     // The second pass shows that skipped changes no longer count towards the limit.
     for _ in 0..2 {
-        for _ in 0..keys_that_fit + 10 {
+        for key in &keys {
             let timestamp = feed.end().timestamp + 1;
-            feed.publish(&key, false, || timestamp);
+            feed.publish(key, false, || timestamp);
         }
         assert_eq!(queue.len(), keys_that_fit);
 

@@ -87,6 +87,8 @@ fn a_large_request_is_written_to_the_log_while_it_executes() {
     const BUFFER_BYTES: usize = 10_000;
     const KEY_COUNT: usize = 100;
     const VALUE: [u8; 1_000] = [b'v'; 1_000];
+    // The first request exceeds the buffer alone, and the others only together.
+    const KEYS_PER_REQUEST: [usize; 6] = [80, 1, 8, 1, 9, 1];
 
     let directory = TempDir::new().unwrap();
     let limits = Limits { log_buffer_bytes_max: BUFFER_BYTES as u64, ..Limits::default() };
@@ -97,11 +99,16 @@ fn a_large_request_is_written_to_the_log_while_it_executes() {
         keys.iter().map(|key| Mutation::Key(Operation::put(key.as_bytes(), &VALUE))).collect();
 
     let wants_results = false;
-    node.execute_many(&puts, wants_results, &mut ConnectionState::default()).unwrap();
+    let mut state = ConnectionState::default();
+    let mut executed = 0;
+    for count in KEYS_PER_REQUEST {
+        node.execute_many(&puts[executed..executed + count], wants_results, &mut state).unwrap();
+        executed += count;
 
-    // Nothing has been committed, but at most one buffer is still unwritten.
-    let written_bytes = sum_file_sizes(directory.path(), "") as usize;
-    assert!(written_bytes > KEY_COUNT * VALUE.len() - BUFFER_BYTES, "{written_bytes} bytes");
+        // Nothing has been committed, but at most one buffer is still unwritten.
+        let written_bytes = sum_file_sizes(directory.path(), ".log") as usize;
+        assert!(written_bytes > executed * VALUE.len() - BUFFER_BYTES, "{written_bytes} bytes");
+    }
 }
 
 /// A session store extends a key's expiry on every request, and logging the value each time would

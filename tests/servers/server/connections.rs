@@ -12,6 +12,7 @@ use kvstore::config::Configuration;
 use tempfile::TempDir;
 
 use super::authentication::connect_and_authenticate;
+use crate::common::uneven::uneven_len;
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_like, binary, command_from, count_descriptors,
     cpu_time, encode_pipeline, have, have_privilege, have_proc, require, resident_bytes, run,
@@ -367,9 +368,9 @@ fn send_slowly(connection: &mut RawConnection, text: &str, pause: Duration) -> u
     text.len()
 }
 
-/// Sends `request_count` requests for values of `value_len` bytes before it reads any reply, and
-/// checks that all the replies arrive in order.
-fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, value_len: usize) {
+/// Sends `request_count` requests for values of `mean_len` bytes on average before it reads any
+/// reply, and checks that all the replies arrive in order.
+fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, mean_len: usize) {
     // While the client does nothing, the server can read the rest of the pipeline.
     const DELAY_BEFORE_READING: Duration = Duration::from_millis(500);
     // Each round of the pipeline reads these keys, whose values all differ.
@@ -377,7 +378,8 @@ fn check_long_pipeline(connection: &mut RawConnection, request_count: usize, val
 
     let mut requests = Vec::new();
     let mut replies = String::new();
-    for key in KEYS.chars().map(String::from) {
+    for (number, key) in KEYS.chars().map(String::from).enumerate() {
+        let value_len = 1 + uneven_len(number, mean_len - 1);
         let value = key.repeat(value_len);
         connection.set(&key, &value);
         requests.extend(encode_pipeline(&format!("GET {key}")));

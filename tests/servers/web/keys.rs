@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use crate::common::uneven::uneven_len;
 use crate::common::{
     Server, assert_like, command_from, have, http, require, run, start_and_connect,
     transcript_steps,
@@ -49,12 +50,13 @@ fn keys_are_listed_in_pages() {
 /// A page ends when its keys have 1 MiB.
 #[test]
 fn long_keys_are_listed_in_smaller_pages() {
-    const KEY_COUNT: usize = 20;
-    const PADDING_BYTES: usize = 60_000;
+    const KEY_COUNT: usize = 60;
+    const MEAN_PADDING_BYTES: usize = 20_000;
 
     let (server, mut connection) = start_and_connect(&[]);
     for number in 0..KEY_COUNT {
-        connection.set(format!("{number}{}", "k".repeat(PADDING_BYTES)), "v");
+        let padding = "k".repeat(uneven_len(number, MEAN_PADDING_BYTES));
+        connection.set(format!("{number}{padding}"), "v");
     }
 
     let listing = list_keys(&server, "");

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use super::*;
 use crate::base::random::Random;
 use crate::base::types::LogPosition;
+use crate::base::uneven::uneven_len;
 use crate::command::operation::atomic::ATOMIC_BYTES_MAX;
 use crate::command::operation::{Action, Expiry, Mutation, Operation, ResultKind};
 use crate::consensus::state_machine::records::changes;
@@ -209,7 +210,7 @@ struct LimitsReached {
 }
 
 /// Forwards several proposals in one message, and checks their results. Each has a random mutation,
-/// and also writes and reads a large value.
+/// and also writes and reads a value that may be empty, or too large for an entry or a reply.
 ///
 /// Like a follower, this sends a proposal again if the reply has no result for it. If the leader
 /// has executed that proposal all the same, a counter ends up too high.
@@ -221,13 +222,14 @@ fn forward_large_requests(
 ) {
     const PROPOSAL_COUNT: usize = 4;
 
-    let value = vec![0; random.below(FORWARD_BYTES_MAX as u64) as usize];
-    let put_large = Mutation::Key(Operation::put(b"large", &value));
+    let mean_len = random.below(FORWARD_BYTES_MAX as u64) as usize;
     let get_large = Mutation::Key(Operation::read(b"large", ResultKind::OldValue));
 
     let mut proposals = Vec::new();
     let mut expected = Vec::new();
-    for _ in 0..PROPOSAL_COUNT {
+    for number in 0..PROPOSAL_COUNT {
+        let value = vec![0; uneven_len(number, mean_len)];
+        let put_large = Mutation::Key(Operation::put(b"large", &value));
         let (mutation, result) = draw_mutation(random, counters);
         let request = request_of(&[mutation, put_large, get_large]);
         proposals.push(encode_proposal(&AtomicRequest { wants_results: true, ..request }));
@@ -265,6 +267,7 @@ fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_
     let mut leader = Leader::new();
     let value = vec![0; UNAPPLIED_BYTES_MAX];
     leader.execute(&[Mutation::Key(Operation::put(b"large", &value))]);
+    leader.execute(&[Mutation::Key(Operation::put(b"small", b"1"))]);
     leader.commit();
     let increment = encode_proposal(&request_of(&[INCREMENT]));
 
