@@ -25,9 +25,10 @@ fn put(member: &TestNode, key: &[u8], expiry_ms: u64) {
     member.consensus.applier.store().apply_record(&record);
 }
 
-fn random_key(bytes: usize, random: &mut Random) -> Vec<u8> {
+/// Returns a key whose length differs from `mean_bytes` by up to a half.
+fn random_key(mean_bytes: usize, random: &mut Random) -> Vec<u8> {
     let mut key = format!("{:016x}", random.next_u64()).into_bytes();
-    key.resize(bytes, b'k');
+    key.resize(mean_bytes / 2 + random.below(mean_bytes as u64) as usize, b'k');
     key
 }
 
@@ -73,7 +74,7 @@ fn one_pass_deletes_exactly_the_expired_keys_in_commits_near_the_target_size() {
     const WRITES_PER_STEP: usize = 5;
 
     // Short keys reach the target for their number first, and long keys that for their bytes.
-    for (seed, key_bytes) in [(0, 16), (1, 100), (2, 2_000)] {
+    for (seed, key_bytes) in [(0, 32), (1, 100), (2, 2_000)] {
         let mut random = Random(seed);
         let keys_per_commit = COMMIT_KEYS_TARGET.min(COMMIT_BYTES_TARGET / key_bytes);
         let (leader, mut link) = elected_leader(&ModelDisk::default());

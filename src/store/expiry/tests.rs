@@ -180,25 +180,35 @@ fn a_clock_that_was_set_back_does_not_postpone_the_search() {
 /// If the shard forgot about the keys beyond the limit, they would take memory forever.
 #[test]
 fn expired_keys_beyond_the_limit_are_returned_by_the_next_call() {
-    const KEYS_PER_CALL: usize = 32;
+    const LONG_KEY_BYTES: usize = EXPIRED_KEY_BYTES_MAX / 32;
+
+    let mut keys = make_keys_in_one_bucket(35, LONG_KEY_BYTES);
+    let shard = shard_of(key_hash(&keys[0]));
+    keys.extend(make_short_keys(shard, 35));
 
     let store = KeyValueStore::new();
-    let keys = make_keys_in_one_bucket(KEYS_PER_CALL + 3, EXPIRED_KEY_BYTES_MAX / KEYS_PER_CALL);
     for key in &keys {
         let version = Version { time: 1, origin: 1 };
         store.apply_record(&Record { version, key, value: Some(b"v"), expiry_ms: Some(START_MS) });
     }
 
-    let shard = shard_of(key_hash(&keys[0]));
-    for expected_count in [KEYS_PER_CALL, 3, 0] {
+    for is_full in [true, false] {
         let expired = store.expired(shard, START_MS);
-        assert_eq!(expired.len(), expected_count);
+        let key_bytes: usize = expired.iter().map(|key| key.len()).sum();
+        assert_eq!(key_bytes >= EXPIRED_KEY_BYTES_MAX, is_full);
+        assert!(key_bytes < EXPIRED_KEY_BYTES_MAX + 2 * LONG_KEY_BYTES);
 
         for key in expired {
             let keep_tombstone = || true;
             assert!(store.expire(&key, START_MS, keep_tombstone));
         }
     }
+    assert_eq!(store.size().keys, 0);
+}
+
+fn make_short_keys(shard: usize, count: usize) -> Vec<Vec<u8>> {
+    let all_keys = (0..u32::MAX).map(u32::to_le_bytes);
+    all_keys.filter(|key| shard_of(key_hash(key)) == shard).take(count).map(Vec::from).collect()
 }
 
 /// The expired keys are too small a share of this shard to be worth a search of their own.
@@ -216,8 +226,7 @@ fn a_search_that_stops_at_the_limit_is_due_again_at_once() {
     }
 
     let shard = shard_of(key_hash(&keys[0]));
-    let short_keys = (0..u32::MAX).map(u32::to_le_bytes);
-    for key in short_keys.filter(|key| shard_of(key_hash(key)) == shard).take(10 * LONG_KEYS) {
+    for key in make_short_keys(shard, 10 * LONG_KEYS) {
         store.apply_record(&Record { version, key: &key, value: Some(&value), expiry_ms: None });
     }
 

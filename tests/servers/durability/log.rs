@@ -80,8 +80,8 @@ fn everysec_syncs_within_a_second_or_so() {
     assert_eq!(connection.info_number("log_fsyncs"), 1);
 }
 
-/// If the log buffered all records until the commit, a large `MSET` would need its size in memory
-/// once more.
+/// If the log buffered all records until the commit, a pipeline of large `MSET`s would need its
+/// size in memory once more.
 #[test]
 fn a_large_request_is_written_to_the_log_while_it_executes() {
     const BUFFER_BYTES: usize = 10_000;
