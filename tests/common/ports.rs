@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -85,5 +85,10 @@ fn first_ephemeral_port() -> Option<u16> {
 }
 
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    let address = ("127.0.0.1", port);
+    let can_bind = TcpListener::bind(address).is_ok();
+
+    // That listener is closed again, unless another thread has just forked. The child then keeps it
+    // open until it executes its program, and a server could not bind the port meanwhile.
+    can_bind && TcpStream::connect(address).is_err()
 }

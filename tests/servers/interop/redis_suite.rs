@@ -5,8 +5,8 @@
 use kvstore::command::find_command;
 
 use crate::common::{
-    Server, assert_has, clients_folder, command_from, have, have_client, require, run, split_args,
-    temp_file_with,
+    Server, assert_has, clients_folder, command_from, free_ports, have, have_client, require, run,
+    split_args, temp_file_with,
 };
 
 #[test]
@@ -14,6 +14,8 @@ use crate::common::{
 fn the_protocol_and_quit_tests_of_redis_pass() {
     // The tests that are not skipped: 14 of `unit/protocol`, and 3 of `unit/quit`.
     const PASSING_TESTS: usize = 17;
+    // The suite's runner listens on one of this many ports below `--baseport`.
+    const RUNNER_PORTS: u16 = 32;
 
     require!(have_client("redis-source/runtest") && have("tclsh", "tcl"));
     let server = Server::start(&[]);
@@ -24,6 +26,7 @@ fn the_protocol_and_quit_tests_of_redis_pass() {
         command_from(format!("timeout 120 ./runtest --host 127.0.0.1 --port {}", server.port));
     suite.args(split_args("--singledb --ignore-encoding --ignore-digest --durable --clients 1"));
     suite.args(split_args("--single unit/protocol --single unit/quit"));
+    suite.args(["--baseport", &(free_ports(RUNNER_PORTS) + RUNNER_PORTS).to_string()]);
     suite.current_dir(clients_folder().join("redis-source"));
     suite.arg("--skipfile").arg(skip_file.path());
     let printed = run(&mut suite, "").success();
