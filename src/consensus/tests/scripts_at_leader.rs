@@ -278,6 +278,22 @@ fn when_the_time_is_up_only_the_scripts_after_the_first_are_deferred() {
 }
 
 #[test]
+fn runs_that_are_too_slow_only_together_defer_the_next_script() {
+    const TIME_SLICE: Duration = Duration::from_secs(1);
+
+    let scene = Scene { time_slice: TIME_SLICE, ..Scene::start() };
+
+    let reply = scene.forward_with(&[INCREMENT; 5].map(script), |moment| {
+        if moment == Moment::BeforeRun {
+            thread::sleep(TIME_SLICE / 4);
+        }
+    });
+
+    let results = reply.expect("the leader replies").results;
+    assert_eq!(results.last(), Some(&ScriptOutcome::Deferred.into_result()));
+}
+
+#[test]
 fn a_long_reply_is_delivered_and_defers_the_next_script() {
     let scene = Scene::start();
     let long_reply = "local text = 'x' for i = 1, 21 do text = text .. text end return text";
