@@ -15,7 +15,7 @@ use super::authentication::connect_and_authenticate;
 use crate::common::uneven::uneven_len;
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_like, binary, command_from, count_descriptors,
-    cpu_time, encode_pipeline, have, have_privilege, have_proc, require, resident_bytes, run,
+    cpu_time, encode_pipeline, have, have_privilege, have_proc, poll, require, resident_bytes, run,
     serve_in_process, start_and_connect, wait_until,
 };
 
@@ -100,12 +100,14 @@ fn the_idle_timeout_also_closes_a_connection_that_has_carried_a_large_value() {
         let mut server = Server::start(&["--idle-timeout", &timeout_secs.to_string()]);
         let request = encode_pipeline(&format!("SET page {}", "v".repeat(100_000)));
 
-        let connected_at = Instant::now();
-        let mut connection = server.connect();
-        connection.send(request);
-        connection.read_to_end();
+        let open_time = poll("a connection carries the value before its timeout", || {
+            let connected_at = Instant::now();
+            let mut connection = server.connect();
+            connection.stream.write_all(&request).ok()?;
+            (connection.read_to_end() == b"+OK\r\n").then(|| connected_at.elapsed())
+        });
 
-        assert!(connected_at.elapsed().as_secs() >= timeout_secs);
+        assert!(open_time.as_secs() >= timeout_secs, "closed after {open_time:?}");
         assert!(server.is_running());
     }
 }

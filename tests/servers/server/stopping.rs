@@ -158,8 +158,8 @@ fn shutdown_returns_only_after_the_server_has_exited() {
     assert_eq!(server.exit_code(), Some(0));
 
     // The peer had the last write by then, unless a busy machine has made the server give up on it.
-    if !server.log().contains("have not acknowledged the latest writes within 5s") {
-        assert_eq!(length_on_peer, format!(":{VALUE_BYTES}"));
+    if length_on_peer != format!(":{VALUE_BYTES}") {
+        server.wait_for_log("have not acknowledged the latest writes within 5s");
     }
 }
 

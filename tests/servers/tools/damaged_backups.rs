@@ -169,7 +169,7 @@ fn salvage_is_suggested_only_if_it_would_restore_a_key() {
     }
 }
 
-/// Only the second pass can tell that the rest of a pipe will never arrive.
+/// Unlike a file, a pipe cannot be checked before its first key is written.
 #[test]
 fn a_truncated_pipe_is_reported_with_what_can_still_be_restored() {
     const BEGIN: &str = "CLIENT SETNAME kvstore-export-begins-format:2";

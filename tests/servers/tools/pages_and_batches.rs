@@ -188,8 +188,8 @@ fn list_keys(backup: &str) -> Vec<String> {
 struct Keyspace {
     /// The replies to `SCAN`, whatever its `COUNT`. A cursor is an index into this list.
     pages: Vec<Vec<String>>,
-    /// The values of the first keys. Any others are short, but for a key such as `k1:500`, `STRLEN`
-    /// claims the number at its end.
+    /// The values of the first keys. All other values are short. If a key ends in a number, as
+    /// `k1:500` does, `STRLEN` reports that number instead of the real length.
     values: Vec<String>,
     memory: &'static str,
     /// A `SCAN` with a larger `COUNT` gets `reply_to_long_page`.
