@@ -9,7 +9,7 @@ use crate::common::{
 
 /// A leader that is cut off steps down after two election timeouts, and the reads have to arrive
 /// before that. The others do not wait for a timeout, because they see their connections close.
-const SLOW_ELECTIONS: &str = "--election-timeout=2000";
+const ELECTION_TIMEOUT_MS: u64 = 2_000;
 
 /// Leader A and follower B are cut off from C, D and E, which elect a leader and overwrite the
 /// data. A still believes that it leads, and B still gets A's heartbeats and read indexes. Only
@@ -18,17 +18,23 @@ const SLOW_ELECTIONS: &str = "--election-timeout=2000";
 fn no_connection_reads_stale_data_behind_a_partition() {
     require!(have_open_files(OPEN_FILES_NEEDED));
 
-    let options = [FAULT_INJECTION, SLOW_ELECTIONS, "--request-timeout=1"];
-    let mut cluster = RaftCluster::founders(5, &options);
-    cluster.start_stopped();
-
-    // On a busy machine, the leader may step down too early. That proves little, so try again.
-    wait_until("the reads reach a deposed leader", || {
+    // On a busy machine, the leader may step down too early. That proves little, so try again with
+    // longer timeouts.
+    for slowdown in [1, 1, 2, 4, 8] {
+        let election_timeout = format!("--election-timeout={}", slowdown * ELECTION_TIMEOUT_MS);
+        let request_timeout = format!("--request-timeout={slowdown}");
+        let options = [FAULT_INJECTION, &election_timeout, &request_timeout];
+        let mut cluster = RaftCluster::founders(5, &options);
+        cluster.start_stopped();
         cluster.wait_until_ready();
+
         let leader = cluster.leader();
         let follower = (leader + 1) % cluster.nodes.len();
-        read_behind_partition(&cluster, [leader, follower])
-    });
+        if read_behind_partition(&cluster, [leader, follower]) {
+            return;
+        }
+    }
+    panic!("the reads have never reached a deposed leader");
 }
 
 /// Cuts `minority` off, and checks the reads of idle connections. Returns whether the first node of

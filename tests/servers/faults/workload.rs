@@ -49,11 +49,14 @@ fn run_random_operation(session: &mut Session, keys: &[&str], random: &mut Rando
     }
 }
 
-/// Waits until `count` more puts have been acknowledged.
+/// Waits until `count` more puts have been acknowledged. On a busy machine, that may take any time,
+/// as long as the clients make progress.
 #[track_caller]
 pub fn wait_for_puts(recorder: &Recorder, count: u64) {
-    let target = recorder.acknowledged() + count;
-    wait_until("more puts are acknowledged", || recorder.acknowledged() >= target);
+    let start = recorder.acknowledged();
+    for target in start + 1..=start + count {
+        wait_until("another put is acknowledged", || recorder.acknowledged() >= target);
+    }
 }
 
 /// Reads every key once more from `node`, and asserts that the history is linearizable. Without
