@@ -122,7 +122,10 @@ impl Room {
     fn spawn(&self, command: &str) -> common::Terminal {
         let folder = shell_quote(self.folder.path().display());
         let shell = env::var("PAGE_SHELL").unwrap_or("bash".into());
-        let mut line = format!("{shell} -c {}", shell_quote(format!("cd {folder} && {command}")));
+
+        // A local Raft cluster keeps its temporary directory, so put that where it will be deleted.
+        let script = format!("cd {folder} && export TMPDIR={folder} && {command}");
+        let mut line = format!("{shell} -c {}", shell_quote(script));
 
         if let Some(Namespace { pid, .. }) = &self.namespace {
             line = format!("nsenter -t {pid} -U -n -p -m --preserve-credentials {line}");
