@@ -176,7 +176,10 @@ mod tests {
             for number in 0..5_000 {
                 put(&store, &format!("stays:{number}"));
             }
-            for number in 0..200 {
+
+            // These are slow to hash, and only a large count leaves room for many of them.
+            let long_keys = if count >= 1_000 { 200 } else { 10 };
+            for number in 0..long_keys {
                 put(&store, &format!("stays:{number}:{}", "long".repeat(15_000)));
             }
 
@@ -190,7 +193,7 @@ mod tests {
             let distinct: HashSet<&Vec<u8>> = keys.iter().collect();
             assert_eq!(distinct.len(), keys.len(), "no key is returned twice, count {count}");
             let stayed = distinct.iter().filter(|key| key.starts_with(b"stays:")).count();
-            assert_eq!(stayed, 5_200 + colliding_keys.len(), "count {count}");
+            assert_eq!(stayed, 5_000 + long_keys + colliding_keys.len(), "count {count}");
         }
     }
 

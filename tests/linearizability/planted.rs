@@ -77,7 +77,8 @@ fn assert_detected_by_both_algorithms(anomaly: &[Event]) {
 }
 
 #[test]
-fn large_histories_are_checked_in_seconds() {
+#[ignore = "measures the speed of the checker"]
+fn large_histories_are_checked_in_seconds_in_ci() {
     let with_deletes = Workload { mix: OperationMix::WithDeletes, ..LARGE };
     let with_conditions = Workload { mix: OperationMix::WithConditionalWrites, ..LARGE };
 

@@ -52,14 +52,14 @@ fn a_burst_of_connections_waits_in_the_listen_backlog() {
     }
 }
 
-/// In an application's pool, each connection carries a large value sooner or later.
-#[test]
-fn an_idle_connection_frees_the_buffers_of_a_large_value() {
-    check_buffers_are_freed(|connection, value| connection.set("page", value));
-    check_buffers_are_freed(|connection, value| connection.expect_value("page", value));
+test_cases! {
+    an_idle_connection_frees_the_buffer_of_a_large_request =>
+        check_buffers_are_freed(|connection, value| connection.set("page", value));
+    an_idle_connection_frees_the_buffer_of_a_large_reply =>
+        check_buffers_are_freed(|connection, value| connection.expect_value("page", value));
 }
 
-/// Has each connection of a pool `carry` a large value, in one direction.
+/// In an application's pool, each connection has to `carry` a large value sooner or later.
 fn check_buffers_are_freed(carry: fn(&mut RawConnection, &[u8])) {
     const POOL_SIZE: u64 = 100;
     // A freed buffer leaves the two pages that it shares with its neighbours.
