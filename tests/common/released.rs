@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use super::{build_release, command_from, repository, run, skip, target_dir, with_timeout};
 
 /// The release before this version.
-const PREVIOUS_COMMIT: &str = "1be7a72b506eef5570ee65fdd14f906248ad226c";
+const PREVIOUS_COMMIT: &str = "e74c2eb58916ab261d3e28bbcca4fd1ba8a371d0";
 
 /// The oldest release whose nodes can be replaced with this version one at a time.
 const OLDEST_COMMIT: &str = "c34e776adc34c03a6c277ff1b41dcda56bf4f60b";

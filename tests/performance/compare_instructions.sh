@@ -6,7 +6,7 @@
 # Valgrind counts them in the release itself, which one connection keeps busy with a long pipeline. What a start and the
 # first 10,000 keys cost is subtracted. Counts of one program differ by 0.3 % at most, however busy the machine is.
 set -eu
-base=1be7a72b
+base=e74c2eb5
 growth_max=3 # percent
 
 # Requests for each of the 10,000 keys, command, options of the server, name in the table. A peer that is away makes the
