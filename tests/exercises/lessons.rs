@@ -1,8 +1,8 @@
 //! Checks the changes that the pages ask a reader to make to the single-file stores: each planted
 //! mistake must fail its step, and each patch must turn its step from failing to passing.
 
-use super::{Compiler, Expected, Judge, apply_patch, patch_third_store, read_book_file};
-use crate::common::{have, in_threads, require};
+use super::{Compiler, Expected, Judge, apply_patch, can_patch, patch_third_store, read_book_file};
+use crate::common::{in_threads, require};
 
 /// A row of a page's table under "Make a mistake".
 struct Mistake {
@@ -86,7 +86,7 @@ const SESSIONS_PATCH: &str = "src/book/patches/sessions.patch";
 #[test]
 #[ignore = "takes a minute"]
 fn the_last_step_passes_only_if_sessions_are_replicated() {
-    require!(have("patch", "patch"));
+    require!(can_patch("third.rs", &[SESSIONS_PATCH]));
     let compiler = Compiler::with_opt_level(0);
     let judge = Judge::compile(&compiler);
 
@@ -121,28 +121,33 @@ const FIXES: [Fix; 5] = [
     Fix { patch: "5-lengths", step: 3, broken_promise: "A value has" },
 ];
 
+fn patches_of_fixes() -> Vec<String> {
+    FIXES.iter().map(|fix| format!("src/book/patches/{}.patch", fix.patch)).collect()
+}
+
 /// Returns `first.rs`, followed by its text after each of the [`FIXES`].
 fn sources_after_each_fix() -> Vec<String> {
     let mut sources = vec![read_book_file("first.rs")];
-    for (index, fix) in FIXES.iter().enumerate() {
-        let patch = format!("src/book/patches/{}.patch", fix.patch);
-        sources.push(apply_patch(&sources[index], &patch));
+    for (index, patch) in patches_of_fixes().iter().enumerate() {
+        sources.push(apply_patch(&sources[index], patch));
     }
     sources
 }
 
 #[test]
 fn the_patches_apply_to_the_stores() {
-    require!(have("patch", "patch"));
-    apply_patch(&sources_after_each_fix()[FIXES.len()], "src/book/patches/6-limits.patch");
-    apply_patch(&read_book_file("second.rs"), "src/book/patches/counter.patch");
-    patch_third_store(SESSIONS_PATCH);
+    let mut patches_of_first = patches_of_fixes();
+    patches_of_first.push("src/book/patches/6-limits.patch".into());
+
+    require!(can_patch("first.rs", &patches_of_first));
+    require!(can_patch("second.rs", &["src/book/patches/counter.patch"]));
+    require!(can_patch("third.rs", &[SESSIONS_PATCH]));
 }
 
 #[test]
 #[ignore = "takes a minute"]
 fn each_patch_makes_the_first_store_pass_one_more_step() {
-    require!(have("patch", "patch"));
+    require!(can_patch("first.rs", &patches_of_fixes()));
     let compiler = Compiler::with_opt_level(0);
     let judge = Judge::compile(&compiler);
 

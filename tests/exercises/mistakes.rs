@@ -8,9 +8,9 @@
 use std::process::Command;
 use std::thread;
 
-use super::{Compiler, Expected, Judge, patch_third_store, read_book_file};
+use super::{Compiler, Expected, Judge, can_patch, patch_third_store, read_book_file};
 use crate::common::sources::find_files;
-use crate::common::{have, require, run};
+use crate::common::{require, run};
 
 /// A row of the table.
 struct Mistake {
@@ -22,9 +22,17 @@ struct Mistake {
 }
 
 impl Mistake {
+    fn patch(&self) -> String {
+        format!("src/book/patches/mistakes/{}.patch", self.name)
+    }
+
+    fn can_be_planted(&self) -> bool {
+        can_patch("third.rs", &[self.patch()])
+    }
+
     /// Returns the text of `third.rs` with this mistake.
     fn source(&self) -> String {
-        patch_third_store(&format!("src/book/patches/mistakes/{}.patch", self.name))
+        patch_third_store(&self.patch())
     }
 }
 
@@ -49,7 +57,7 @@ fn read_table() -> Vec<Mistake> {
 
 #[test]
 fn the_table_names_a_tool_that_finds_each_mistake() {
-    require!(have("patch", "patch"));
+    require!(read_table().iter().all(Mistake::can_be_planted));
     let mistakes = read_table();
 
     let patches = find_files("src/book/patches/mistakes", &[".patch"]);
@@ -64,7 +72,7 @@ fn the_table_names_a_tool_that_finds_each_mistake() {
 #[test]
 #[ignore = "compiles twelve simulations"]
 fn the_simulation_finds_mistakes_with_the_seeds_in_the_table() {
-    require!(have("patch", "patch"));
+    require!(read_table().iter().all(Mistake::can_be_planted));
     // Only an optimized simulation tries all 10,000 seeds.
     let compiler = Compiler::with_opt_level(1);
 
@@ -113,7 +121,7 @@ fn a_story_that_ends_in_a_panic_is_told_to_its_end() {
 #[test]
 #[ignore = "takes a minute"]
 fn the_judge_finds_mistakes_in_the_steps_in_the_table() {
-    require!(have("patch", "patch"));
+    require!(read_table().iter().all(Mistake::can_be_planted));
     let compiler = Compiler::with_opt_level(0);
     let judge = &Judge::compile(&compiler);
 

@@ -10,12 +10,15 @@
 //! - The single-file stores explain a beginner's slips: `slips.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!
+//! These tests apply the lessons' patches through `patches.rs`.
+//!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
 //! `judge.rs`, and consists of the other files in this folder.
 
 mod hints;
 mod lessons;
 mod mistakes;
+mod patches;
 pub mod practical;
 mod recovery;
 mod slips;
@@ -30,7 +33,8 @@ use std::{fs, thread};
 
 use tempfile::TempDir;
 
-use crate::common::{Output, binary, have, in_threads, repository, require, run};
+use self::patches::{apply_patch, can_patch, patch_third_store};
+use crate::common::{Output, binary, in_threads, repository, require, run};
 
 /// What the judge must say about one step.
 #[derive(Clone, Copy)]
@@ -44,6 +48,8 @@ const NO_INCR: Expected = Expected::Fail("INCR adds one");
 const NO_CATCH_UP: Expected = Expected::Fail("has missed");
 const NO_DBSIZE: Expected = Expected::Fail("DBSIZE replies");
 const NOT_SHARDED: Expected = Expected::Fail("No node stores more");
+
+const REFUSALS_PATCH: &str = "tests/exercises/followers-refuse-incr.patch";
 
 #[derive(Clone, Copy, Debug)]
 enum Store {
@@ -94,7 +100,7 @@ impl Store {
             Store::Second => vec![compiler.compile("src/book/second.rs")],
             Store::Third => vec![compiler.compile("src/book/third.rs")],
             Store::ThirdWithRefusals => {
-                let source = patch_third_store("tests/exercises/followers-refuse-incr.patch");
+                let source = patch_third_store(REFUSALS_PATCH);
                 vec![compiler.compile_text("refusals", &source)]
             }
             Store::Fourth => vec![compiler.compile("src/book/fourth.rs")],
@@ -111,25 +117,6 @@ fn real_store_command(mode_variable: &str) -> Vec<String> {
 
 fn read_book_file(name: &str) -> String {
     fs::read_to_string(repository().join("src/book").join(name)).expect(name)
-}
-
-/// Applies a patch, given by its path in the repository, to a text, and returns the result.
-fn apply_patch(source: &str, patch: &str) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("store.rs");
-    fs::write(&file, source).unwrap();
-
-    let mut command = Command::new("patch");
-    command.args(["--silent", "--fuzz=0"]).arg(&file).arg(repository().join(patch));
-    run(&mut command, "").success();
-
-    // `patch` keeps a backup if a hunk is not at its line, and a reader would wonder why.
-    assert!(!file.with_extension("rs.orig").exists(), "{patch} has outdated line numbers");
-    fs::read_to_string(file).unwrap()
-}
-
-fn patch_third_store(patch: &str) -> String {
-    apply_patch(&read_book_file("third.rs"), patch)
 }
 
 /// Compiles programs with `rustc` alone, as a reader would.
@@ -254,7 +241,7 @@ const RAFT_STEP_GROUPS: [&[usize]; 3] =
 #[test]
 #[ignore = "takes two minutes"]
 fn correct_raft_stores_pass_the_main_and_the_consensus_track() {
-    require!(have("patch", "patch"));
+    require!(can_patch("third.rs", &[REFUSALS_PATCH]));
 
     assert_verdicts(&Compiler::with_opt_level(1), &RAFT_STORES, &RAFT_STEP_GROUPS);
 }

@@ -4,8 +4,8 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use super::{Compiler, apply_patch, read_book_file};
-use crate::common::{free_port, have, require, run, test_cases, with_timeout};
+use super::{Compiler, apply_patch, can_patch, read_book_file};
+use crate::common::{free_port, require, run, test_cases, with_timeout};
 
 #[track_caller]
 fn assert_fails(command: &mut Command, message: &str) {
@@ -46,9 +46,10 @@ fn first_store_explains_slips() {
 #[test]
 #[ignore = "compiles a store"]
 fn first_store_with_a_log_explains_a_missing_folder() {
-    require!(have("patch", "patch"));
-    let source = apply_patch(&read_book_file("first.rs"), "src/book/patches/1-versions.patch");
-    let source = apply_patch(&source, "src/book/patches/2-log.patch");
+    let patches = ["src/book/patches/1-versions.patch", "src/book/patches/2-log.patch"];
+    require!(can_patch("first.rs", &patches));
+    let source = apply_patch(&read_book_file("first.rs"), patches[0]);
+    let source = apply_patch(&source, patches[1]);
 
     let compiler = Compiler::with_opt_level(0);
     assert_explains_a_missing_folder(&compiler.compile_text("fixed", &source), "fixed");

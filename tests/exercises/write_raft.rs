@@ -10,8 +10,8 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::{Compiler, patch_third_store, read_book_file};
-use crate::common::{Output, have, repository, require, run};
+use super::{Compiler, can_patch, patch_third_store, read_book_file};
+use crate::common::{Output, repository, require, run};
 
 /// A checkout with only the sources. Its name contains a space, to test the script's quoting.
 struct Learner {
@@ -103,10 +103,6 @@ fn method_body<'s>(source: &'s str, method: &str) -> &'s str {
     let (_signature, rest) = rest.split_once('\n').unwrap();
     let (body, _) = rest.split_once("\n    }\n").unwrap();
     body
-}
-
-fn third_store_with_mistake(name: &str) -> String {
-    patch_third_store(&format!("src/book/patches/mistakes/{name}.patch"))
 }
 
 fn lines_of_code(source: &str) -> Vec<&str> {
@@ -259,8 +255,9 @@ fn each_stage_needs_only_its_own_gaps_and_earlier_ones() {
 #[test]
 #[ignore = "compiles four simulations"]
 fn a_correct_raft_with_other_choices_passes_every_stage() {
-    require!(have("patch", "patch"));
-    let learner = Learner::solve(&patch_third_store("tests/exercises/another-raft.patch"));
+    let patch = "tests/exercises/another-raft.patch";
+    require!(can_patch("third.rs", &[patch]));
+    let learner = Learner::solve(&patch_third_store(patch));
 
     for stage in 1..=4 {
         learner.assert_passes(stage);
@@ -272,11 +269,12 @@ fn a_correct_raft_with_other_choices_passes_every_stage() {
 #[test]
 #[ignore = "compiles two simulations"]
 fn an_eager_follower_and_a_lazy_leader_pass_the_stages_with_a_log() {
-    require!(have("patch", "patch"));
     let compiler = Compiler::with_opt_level(1);
 
     for variant in ["eager-follower", "lazy-leader"] {
-        let store = patch_third_store(&format!("tests/exercises/{variant}.patch"));
+        let patch = format!("tests/exercises/{variant}.patch");
+        require!(can_patch("third.rs", &[&patch]));
+        let store = patch_third_store(&patch);
         let mut simulation = Command::new(compiler.compile_simulation(&store));
         simulation.env_remove("SEED").env("SEEDS", "2000");
 
@@ -452,14 +450,15 @@ fn a_raft_that_is_safe_but_of_no_use_fails() {
 #[test]
 #[ignore = "compiles four simulations"]
 fn the_last_two_stages_find_mistakes_that_the_stage_before_cannot() {
-    require!(have("patch", "patch"));
-
     let cases = [
         ("5-eager-truncation", 3, "Majority Commit"),
         ("7-forgotten-entries", 4, "^ The promise that will be broken: …Leader Completeness"),
     ];
     for (mistake, stage, ending) in cases {
-        let learner = Learner::solve(&third_store_with_mistake(mistake));
+        let patch = format!("src/book/patches/mistakes/{mistake}.patch");
+        require!(can_patch("third.rs", &[&patch]));
+
+        let learner = Learner::solve(&patch_third_store(&patch));
         learner.assert_passes(stage - 1);
         learner.assert_fails(stage, &format!("Seed …{ending} is violated: …"));
     }
@@ -468,12 +467,13 @@ fn the_last_two_stages_find_mistakes_that_the_stage_before_cannot() {
 #[test]
 #[ignore = "compiles a simulation"]
 fn the_story_on_the_page_is_that_of_a_node_that_votes_twice() {
-    require!(have("patch", "patch"));
+    let patch = "src/book/patches/mistakes/6-two-votes.patch";
+    require!(can_patch("third.rs", &[patch]));
     let page = read_book_file("write_raft.md");
     let (_, rest) = page.split_once("```text\n").unwrap();
     let (story, _) = rest.split_once("```").unwrap();
 
-    let learner = Learner::solve(&third_store_with_mistake("6-two-votes"));
+    let learner = Learner::solve(&patch_third_store(patch));
 
     learner.run("1").expect(1, story, "…");
 }
