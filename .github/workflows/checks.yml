@@ -1,8 +1,11 @@
-# Formatting, clippy and `cargo test` report first. Then .ci/run follows, with its slow checks once a
-# week. Both jobs deny warnings, so they use one version of Rust. The weekly run also tries the newest.
+# Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows, with its
+# slow checks once a week. Both jobs deny warnings, so they use one version of Rust. The weekly run
+# also tries the newest.
 name: checks
 on:
+  # A branch with a pull request would otherwise be checked twice.
   push:
+    branches: [main]
   pull_request:
   workflow_dispatch:
   schedule:
