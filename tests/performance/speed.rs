@@ -1,26 +1,24 @@
-//! Checks that `kvstore bench` agrees with `redis-benchmark`, and measures the cost of large
-//! requests. The servers are release builds.
+//! Checks that `kvstore bench` agrees with `redis-benchmark`, and measures how long a large request
+//! stalls other clients. The servers are release builds.
 //!
-//! The tests whose names begin with `measure_` set no limit. They print their results, which
-//! `--nocapture` shows.
+//! The measurement sets no limit. It prints its results, which `--nocapture` shows.
 
 #[path = "../common/mod.rs"]
 mod common;
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::encode_request;
 
 use crate::common::{
-    RaftCluster, Server, command_from, export, have, lock_measurements, measure_with_retries,
-    median, require, run, run_kvstore, under_load,
+    Server, command_from, have, lock_measurements, measure_with_retries, median, require, run,
+    run_kvstore, under_load,
 };
 
 /// The number of different keys that both benchmarks use.
 const BENCHMARK_KEY_COUNT: u32 = 100_000;
 
-/// How many samples each `measure_` test takes for a median.
+/// How many samples the measurement takes for a median.
 const SAMPLE_COUNT: usize = 11;
 
 /// A mistake in how `kvstore bench` counts or times its requests would spoil every figure that is
@@ -71,48 +69,6 @@ fn measure_the_stall_during_an_atomic_mset() {
         let worst = waits.iter().copied().fold(0.0, f64::max);
         println!("{key_count} keys: median {:.1} ms, worst {worst:.1} ms", median(waits));
     }
-}
-
-/// Raft commits writes in the order of its log, so a small write has to wait for a large one.
-#[test]
-#[ignore = "takes half a minute"]
-fn measure_write_latency_during_a_large_mset() {
-    let _alone = lock_measurements();
-    let cluster = RaftCluster::start(3, &[]);
-    let request = encode_mset(300_000);
-    let leader = &cluster[cluster.leader()];
-
-    let mut waits = Vec::new();
-    for _ in 0..SAMPLE_COUNT {
-        waits.push(measure_longest_wait_ms(leader, &request));
-    }
-
-    waits.sort_by(f64::total_cmp);
-    let best = waits[0];
-    let worst = waits[SAMPLE_COUNT - 1];
-    println!("median {:.0} ms, from {best:.0} to {worst:.0}", median(waits));
-}
-
-/// Shows how much a single key with an expiry slows down the export of many keys without one.
-#[test]
-#[ignore = "takes half a minute"]
-fn measure_export_time_with_one_expiring_key() {
-    let _alone = lock_measurements();
-    let server = Server::start(&[]);
-    server.connect().assert_reply(encode_mset(300_000), "+OK\r\n");
-
-    let mut ratios = Vec::new();
-    for _ in 0..SAMPLE_COUNT {
-        server.connect().check("SET session 1 EX 1000 -> +OK");
-        let with_expiry = time_export(&server);
-
-        server.connect().check("SET session 1 -> +OK");
-        let without_expiry = time_export(&server);
-
-        ratios.push(with_expiry.div_duration_f64(without_expiry));
-    }
-
-    println!("{:.2} times as long as without it", median(ratios));
 }
 
 /// The requests that a benchmark sends.
@@ -186,16 +142,10 @@ fn encode_mset(key_count: usize) -> Vec<u8> {
 /// Sends `request` while another client keeps writing, and returns how many milliseconds the
 /// slowest of those writes has taken.
 fn measure_longest_wait_ms(server: &Server, request: &[u8]) -> f64 {
-    // Followers apply the request after the leader has replied, which may delay writes too.
-    const OBSERVATION_AFTER_REPLY: Duration = Duration::from_millis(300);
-
     let longest_waits = under_load(
         1,
         |_, should_continue| time_slowest_write(server, should_continue),
-        || {
-            server.connect().assert_reply(request, "+OK\r\n");
-            thread::sleep(OBSERVATION_AFTER_REPLY);
-        },
+        || server.connect().assert_reply(request, "+OK\r\n"),
     );
     longest_waits[0].as_secs_f64() * 1_000.0
 }
@@ -210,11 +160,4 @@ fn time_slowest_write(server: &Server, should_continue: &dyn Fn() -> bool) -> Du
         longest = longest.max(started_at.elapsed());
     }
     longest
-}
-
-/// Returns how long `kvstore export` takes.
-fn time_export(server: &Server) -> Duration {
-    let started_at = Instant::now();
-    export(server, "").success();
-    started_at.elapsed()
 }
