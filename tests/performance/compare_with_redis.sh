@@ -6,7 +6,7 @@
 #                 and with one processor for the server and another for the load
 #   profile       processor time, system calls and context switches for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
-#   wide          the same as memory with keys that do not exist, with 500 connections, with values of 1 KiB and 64 KiB
+#   wide          the same as memory with keys that do not exist, with 1 and 500 connections, with values of 1 KiB and 64 KiB
 #   log           SET with a log on the disk, fsync every second and always
 #   recovery      the start with 1,000,000 keys in the log
 #   compaction    latency at 20,000 writes a second, during log compaction
@@ -330,6 +330,7 @@ wide)
     start_kvstore ours
     start_redis theirs --appendonly no
     load_both 100000
+    compare "1 connection, pipeline 1" "$ours" "$theirs" set,get 1 1 10000
     compare_500_connections "500 connections" "$ours" "$theirs"
     value_bytes=1024
     load_both 100000
