@@ -1,4 +1,4 @@
-//! An eventually consistent key-value store in one file. It fixes five of the six faults of
+//! An eventually consistent key-value store in one file. It fixes five of the six flaws of
 //! `first.rs`, so read that file first. Chapter 4 of the book, `second.md`, has experiments and a
 //! reading order.
 //!
