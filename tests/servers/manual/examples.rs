@@ -47,6 +47,9 @@ use crate::common::{have, in_threads};
 const PROGRAMS: [(&str, &str); 3] =
     [("redis-cli", "redis-tools"), ("curl", "curl"), ("patch", "patch")];
 
+/// The script that patches, compiles and checks the store of a chapter's task.
+const TASK_SCRIPT: &str = "src/book/task.sh";
+
 /// The number of rooms in use at once. It exceeds the processors because examples mostly wait.
 const ROOMS_MAX: usize = 8;
 
@@ -150,6 +153,9 @@ fn readings_of_single_sections() -> Vec<Reading> {
 
 /// Returns whether this machine has the programs that a section uses. Reports any that it lacks.
 fn has_programs(section: &Section) -> bool {
+    if section.uses(TASK_SCRIPT) && !have("patch", "patch") {
+        return false;
+    }
     PROGRAMS.iter().all(|(program, package)| !section.uses(program) || have(program, package))
 }
 
@@ -159,7 +165,7 @@ fn seconds_of_sleep(reading: &Reading) -> f64 {
 
 /// Returns whether a reading takes too much time for `cargo test`.
 fn is_slow(reading: &Reading) -> bool {
-    let compilers = ["rustc", "src/book/write_raft.sh"];
+    let compilers = ["rustc", "src/book/write_raft.sh", TASK_SCRIPT];
     let compiles = reading.iter().any(|section| compilers.iter().any(|name| section.uses(name)));
     compiles || seconds_of_sleep(reading) > SLEEP_SECONDS_MAX
 }

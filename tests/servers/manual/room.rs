@@ -157,7 +157,7 @@ impl Room {
         let may_repeat = command.starts_with("sleep ") || command.starts_with("grep ");
         let started_at = Instant::now();
         loop {
-            let output = self.spawn(&format!("{{ {command}\n}}")).finish();
+            let output = decode_utf8(&self.spawn(&format!("{{ {command}\n}}")).finish());
 
             let is_last_attempt = !may_repeat || started_at.elapsed() > WAIT_TIMEOUT;
             if is_last_attempt || output_matches(&output, expected) {
@@ -260,6 +260,12 @@ fn add_seeds_to_script(path: &Path, ports: &[String]) {
         .replace("PORT2", &ports[2]);
     let script = fs::read_to_string(path).expect("read the script");
     fs::write(path, format!("{seeds}\n{script}")).expect("write the script");
+}
+
+/// A terminal's output has one `char` for each byte, which would garble the judge's `─►`.
+fn decode_utf8(shown: &str) -> String {
+    let bytes: Vec<u8> = shown.chars().map(|byte| byte as u8).collect();
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[track_caller]
