@@ -33,6 +33,8 @@ start() {
             [ "$other" = "$port" ] || peers+=("localhost:$other")
         done
 
+        # After a restart, `has_started` must not find the line of the earlier process.
+        rm -f "practical/$port.out"
         DATA_DIR=practical practical/third "$port" "${peers[@]}" >"practical/$port.out" &
         pids[port]=$!
         retry has_started "$port"
@@ -64,8 +66,11 @@ stop() {
 
 # Waits for the first election, and sets $leader and $follower to the ports of two running nodes.
 wait_for_leader() {
-    local port
-    retry grep -q 'elected leader' practical/*.out
+    local port outputs=()
+    for port in "${!pids[@]}"; do
+        outputs+=("practical/$port.out")
+    done
+    retry grep -q 'elected leader' "${outputs[@]}"
 
     # shellcheck disable=SC2034 # The experiments read these variables.
     for port in "${!pids[@]}"; do
@@ -77,6 +82,12 @@ wait_for_leader() {
     done
 }
 
+# ask_many COUNT CLIENTS PORT REQUEST…: sends the request COUNT times, from CLIENTS clients at once.
+# Prints each different reply once, with the number of times that it occurred.
+ask_many() {
+    seq "$1" | xargs -P "$2" -I{} practical/third ask "${@:3}" | sort | uniq -c
+}
+
 # accepts_write PORT: succeeds if this node gets a write committed.
 accepts_write() {
     [ "$(practical/third ask "$1" PUT x 1)" = OK ]
@@ -86,4 +97,8 @@ trap 'stop "${!pids[@]}"' EXIT
 trap 'exit 130' INT
 
 [ -x practical/third ] || fail "practical/third has not been built"
-rm -f practical/third-*.log practical/*.out
+
+# Remove only what the nodes of an earlier experiment wrote. Any other file is the reader's.
+for port in "${cluster_ports[@]}"; do
+    rm -f "practical/third-$port.log" "practical/$port.out"
+done
