@@ -12,10 +12,10 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{STEPS, assert_simulation_passes, chapter_name, find_blocks, is_excerpt_of};
-use crate::common::sources::read;
+use super::{LAST_STEP, STEPS, assert_simulation_passes, can_reach_step, chapter_name};
+use crate::common::sources::{find_blocks, read};
 use crate::common::{
-    Output, Terminal, assert_has, free_ports, have, in_threads, is_like, repository, require, run,
+    Output, Terminal, assert_has, free_ports, in_threads, is_like, repository, require, run,
     shell_quote,
 };
 use crate::exercises::read_book_file;
@@ -24,10 +24,9 @@ const PAGE_PORTS: [&str; 3] = ["7101", "7102", "7103"];
 
 /// The lines of output whose count depends on timing, with the counts that bear out the text. Every
 /// other line must be as on the page, where `…` matches any text.
-const VARYING_LINES: [(&str, RangeInclusive<u32>); 7] = [
-    ("fsyncs of the leader: 1001", 1001..=1020),
+const VARYING_LINES: [(&str, RangeInclusive<u32>); 6] = [
     // On a fast disk, few writes share an fsync.
-    ("fsyncs of the leader: 690", 1..=1000),
+    ("fsyncs of the leader: 690", 1..=999),
     ("its elections: 5", 2..=20),
     ("its pre-votes: 4", 2..=20),
     ("leaders so far: 2", 2..=10),
@@ -53,10 +52,6 @@ impl Checkout {
         let functions = checkout.replace_ports(&read_book_file("practical_nodes.sh"));
         fs::write(book.join("practical_nodes.sh"), functions).unwrap();
         checkout
-    }
-
-    fn read_store(&self) -> String {
-        read(self.folder.path().join("practical/third.rs"))
     }
 
     fn replace_ports(&self, text: &str) -> String {
@@ -116,53 +111,58 @@ fn work_through_chapter(step: usize) {
     let name = chapter_name(step);
     let chapter = read_book_file(name);
     let blocks = find_blocks(&chapter, "sh");
-    let [setup, before_patch @ .., patch, simulation, mistake] = blocks.as_slice() else {
-        panic!("{name} must have a setup, and end with a patch, a simulation and a mistake");
+    let [setup, lesson @ .., simulation] = blocks.as_slice() else {
+        panic!("{name} must begin with a setup, and end with a simulation");
     };
     let mut outputs = find_blocks(&chapter, "text").into_iter();
 
     let checkout = Checkout::new();
     checkout.run(setup).success();
-    let store_after_setup = checkout.read_store();
 
     let mut experiments = Vec::new();
-    for block in before_patch {
+    for block in lesson {
         if block.starts_with("bash ") {
             checkout.assert_experiment_prints(block, outputs.next().expect("an output"));
             experiments.push(block);
-        } else {
-            checkout.run(block).success();
+            continue;
+        }
+
+        // This block applies the chapter's patch. The reader then repeats the experiments so far.
+        checkout.run(block).success();
+        for experiment in &experiments {
+            checkout.assert_experiment_prints(experiment, outputs.next().expect("a second output"));
         }
     }
-
-    checkout.run(patch).success();
-    let store_after_patch = checkout.read_store();
-    for experiment in experiments {
-        checkout.assert_experiment_prints(experiment, outputs.next().expect("a second output"));
-    }
-
-    // Only this simulation gets through all seeds, so some optimization pays.
-    let simulation = simulation.replace(" -O ", " -Dwarnings -Copt-level=1 ");
-    assert_simulation_passes(step, &checkout.run(&simulation));
-
-    let story = outputs.next().expect("a story");
-    let printed = checkout.run(mistake).success();
-    assert_has(story, " is violated: ");
-    assert_has(&printed, "test result: FAILED");
-    assert!(is_excerpt_of(story, &printed), "{name}:\n{printed}");
-    assert!(checkout.read_store() == store_after_patch, "{name} does not undo its mistake");
     assert_eq!(outputs.next(), None, "{name} shows an output that no command prints");
 
-    // A reader who is lost pastes the setup again. Its compilation has been tested above.
-    let (copy_and_patch, _) = setup.split_once("rustc ").expect("a compilation");
-    checkout.run(copy_and_patch).success();
-    assert!(checkout.read_store() == store_after_setup, "{name} does not start afresh");
+    // The simulation gets through all seeds, so some optimization pays.
+    let simulation = simulation.replace(" -O ", " -Dwarnings -Copt-level=1 ");
+    assert_simulation_passes(step, &checkout.run(&simulation));
+}
+
+#[test]
+fn no_setup_changes_a_folder_that_the_reader_already_has() {
+    const NOTE: &str = "// A reader's note.\n";
+
+    let checkout = Checkout::new();
+    let folder = checkout.folder.path().join("practical");
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join("third.rs"), NOTE).unwrap();
+
+    for step in STEPS {
+        let name = chapter_name(step);
+        let output = checkout.run(find_blocks(&read_book_file(name), "sh")[0]);
+
+        assert_eq!(read(folder.join("third.rs")), NOTE, "{name}");
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "{name} has added a file");
+        assert_has(output.stderr, "mkdir");
+    }
 }
 
 #[test]
 #[ignore = "takes two minutes"]
 fn each_chapter_works_as_written() {
-    require!(have("patch", "patch"));
+    require!(can_reach_step(LAST_STEP));
 
     in_threads(STEPS.len(), |index| work_through_chapter(STEPS[index]));
 }
@@ -172,8 +172,10 @@ fn each_chapter_works_as_written() {
 fn ctrl_c_leaves_no_paused_node_behind() {
     const CTRL_C: &str = "\x03";
 
+    // The second chapter's setup is the first that compiles the store.
+    require!(can_reach_step(1));
     let checkout = Checkout::new();
-    let chapter = read_book_file(chapter_name(1));
+    let chapter = read_book_file(chapter_name(2));
     let setup = find_blocks(&chapter, "sh")[0];
     checkout.run(setup).success();
 

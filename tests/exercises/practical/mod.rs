@@ -1,21 +1,23 @@
-//! The chapters of Practical Raft show their patches as they are, and each patch gives a correct
-//! store.
+//! Each patch of Practical Raft gives a correct store, whose simulation finds mistakes.
 //!
-//! There are four *steps*. Step N is the Nth of the `CHAPTERS`, the patch `N-….patch`, and a wrong
-//! version of the same number in `mistakes/`. The patches are cumulative. `commands.rs` runs the
-//! commands of the chapters.
+//! There are four *steps*. Step N is the Nth of the `CHAPTERS`, and the patch `N-….patch`. The
+//! patches are cumulative. A patch in this folder adds a mistake to the step of the same number.
+//!
+//! `commands.rs` runs the commands of the chapters, and `tests/conventions/practical.rs` checks
+//! their excerpts.
 
 mod commands;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
+use super::patches::patch_folder;
 use super::{Compiler, Expected, Judge, RAFT_STEP_GROUPS, read_book_file};
 use crate::common::sources::{find_files, read, relative_path};
 use crate::common::{
-    ChildGuard, Output, RawConnection, assert_has, free_port, have, in_threads, is_like, require,
-    run, shell_quote, spawn, wait_for_text,
+    ChildGuard, Output, RawConnection, assert_has, free_port, have, in_threads, require, run,
+    shell_quote, spawn, wait_for_text,
 };
 
 /// The page of each step, in `src/book/`.
@@ -23,8 +25,9 @@ pub const CHAPTERS: [&str; 4] =
     ["practical_raft.md", "read_index.md", "pre_vote.md", "snapshots.md"];
 
 const STEPS: [usize; CHAPTERS.len()] = [1, 2, 3, 4];
+const LAST_STEP: usize = STEPS.len();
 const PATCHES_DIR: &str = "src/book/patches/practical";
-const MISTAKES_DIR: &str = "src/book/patches/practical/mistakes";
+const MISTAKES_DIR: &str = "tests/exercises/practical";
 
 /// A reader's copies of `third.rs` and `simulation.rs`, in the compiler's directory.
 struct Copies {
@@ -32,23 +35,27 @@ struct Copies {
 }
 
 impl Copies {
-    /// Copies both files, and applies the patches up to and including that of `step`.
-    fn after_step(step: usize, compiler: Compiler) -> Copies {
+    fn new(compiler: Compiler) -> Copies {
         for name in ["third", "simulation"] {
             compiler.write_source(name, &read_book_file(&format!("{name}.rs")));
         }
+        Copies { compiler }
+    }
 
-        let copies = Copies { compiler };
+    /// Copies both files, and applies the patches up to and including that of `step`. The test must
+    /// have checked [`can_reach_step`].
+    fn after_step(step: usize, compiler: Compiler) -> Copies {
+        let copies = Copies::new(compiler);
         for number in 1..=step {
-            copies.apply(&find_patch(PATCHES_DIR, number));
+            assert!(copies.apply(PATCHES_DIR, number));
         }
         copies
     }
 
-    fn apply(&self, patch: &Path) {
-        let mut command = Command::new("patch");
-        command.args(["--silent", "--fuzz=0", "-p0", "-d"]).arg(self.compiler.out_dir.path());
-        run(&mut command, read(patch)).success();
+    /// Returns whether the patch was applied. If not, it reports the current test as skipped.
+    #[must_use]
+    fn apply(&self, directory: &str, step: usize) -> bool {
+        patch_folder(self.compiler.out_dir.path(), &find_patch(directory, step))
     }
 
     fn store_path(&self) -> String {
@@ -62,6 +69,13 @@ impl Copies {
         simulation.env_remove("SEED").env_remove("SEEDS").env_remove("STAGE");
         simulation
     }
+}
+
+/// Returns whether the patches up to that of `step` apply, which a reader's note can prevent. If
+/// not, it reports the current test as skipped.
+fn can_reach_step(step: usize) -> bool {
+    let copies = Copies::new(Compiler::with_opt_level(0));
+    have("patch", "patch") && (1..=step).all(|number| copies.apply(PATCHES_DIR, number))
 }
 
 /// Returns the one patch in `directory` whose name begins with the number of `step`.
@@ -78,35 +92,6 @@ fn chapter_name(step: usize) -> &'static str {
     CHAPTERS[step - 1]
 }
 
-/// Returns the contents of the code blocks of one language.
-fn find_blocks<'t>(text: &'t str, language: &str) -> Vec<&'t str> {
-    let mut blocks = Vec::new();
-    for rest in text.split(&format!("\n```{language}\n")).skip(1) {
-        let (block, _) = rest.split_once("```").expect("the end of the block");
-        blocks.push(block);
-    }
-    blocks
-}
-
-/// Returns whether the lines of `excerpt` occur in `text`, one after the other. A line `…` or
-/// `// …` stands for any number of lines. Indentation and blank lines are ignored.
-fn is_excerpt_of(excerpt: &str, text: &str) -> bool {
-    is_like(&delimit_lines(text), &format!("…{}…", delimit_lines(excerpt)))
-}
-
-/// Gives each line a line break of its own at both ends, so that only whole lines can match.
-fn delimit_lines(text: &str) -> String {
-    let mut delimited = String::new();
-    for line in text.lines().map(str::trim) {
-        match line {
-            "" => {}
-            "…" | "// …" => delimited.push('…'),
-            _ => delimited += &format!("\n{line}\n"),
-        }
-    }
-    delimited
-}
-
 #[track_caller]
 fn assert_simulation_passes(step: usize, output: &Output) {
     let has_passed = output.code == Some(0) && output.stdout.contains(" 1 passed;");
@@ -114,19 +99,8 @@ fn assert_simulation_passes(step: usize, output: &Output) {
 }
 
 #[test]
-fn an_excerpt_may_omit_only_whole_lines_and_only_where_it_says_so() {
-    let source = "fn write() {\n    lock();\n\n    append();\n    store();\n}\n";
-
-    assert!(is_excerpt_of("lock();\nappend();", source));
-    assert!(is_excerpt_of("lock();\n// …\nstore();", source));
-    for outdated in ["lock();\nstore();", "store();\n// …\nlock();", "fn write()"] {
-        assert!(!is_excerpt_of(outdated, source), "{outdated}");
-    }
-}
-
-#[test]
 fn the_store_compiles_without_warnings_after_each_step() {
-    require!(have("patch", "patch"));
+    require!(can_reach_step(LAST_STEP));
 
     for step in STEPS {
         let copies = Copies::after_step(step, Compiler::with_opt_level(0));
@@ -137,78 +111,57 @@ fn the_store_compiles_without_warnings_after_each_step() {
 /// Building a simulation takes over a second, so the other steps are left to `commands.rs`.
 #[test]
 fn the_store_with_all_patches_passes_a_few_seeds() {
-    require!(have("patch", "patch"));
-    let last_step = STEPS.len();
-    let copies = Copies::after_step(last_step, Compiler::with_opt_level(0));
+    require!(can_reach_step(LAST_STEP));
+    let copies = Copies::after_step(LAST_STEP, Compiler::with_opt_level(0));
 
     let output = run(copies.compile_simulation().env("SEEDS", "10"), "");
 
-    assert_simulation_passes(last_step, &output);
+    assert_simulation_passes(LAST_STEP, &output);
 }
 
-#[test]
-fn each_chapter_quotes_the_store_as_its_step_leaves_it() {
-    require!(have("patch", "patch"));
+fn assert_simulation_reports(copies: &Copies, property: &str) {
+    let output = run(copies.compile_simulation().env("SEEDS", "10000"), "");
 
-    for step in STEPS {
-        let source = read(Copies::after_step(step, Compiler::with_opt_level(0)).store_path());
-        let name = chapter_name(step);
-        let chapter = read_book_file(name);
-        let excerpts = find_blocks(&chapter, "rust");
-
-        assert!(!excerpts.is_empty(), "{name} quotes no code");
-        for excerpt in excerpts {
-            assert!(is_excerpt_of(excerpt, &source), "outdated in {name}:\n{excerpt}");
-        }
-    }
+    assert_has(&output.stdout, &format!("{property} is violated: "));
+    assert_has(&output.stdout, "test result: FAILED");
 }
 
-#[test]
-fn each_chapter_shows_a_wrong_version_that_applies_after_its_step() {
-    require!(have("patch", "patch"));
-    let patch_count = find_files(PATCHES_DIR, &[".patch"]).len();
-    assert_eq!(patch_count, 2 * STEPS.len(), "each step has one patch and one wrong version");
+/// Applies the mistake of `step`, and expects the simulation to report `property`.
+fn assert_simulation_finds_mistake(step: usize, property: &str) {
+    require!(can_reach_step(step));
+    let copies = Copies::after_step(step, Compiler::with_opt_level(0));
+    require!(copies.apply(MISTAKES_DIR, step));
 
-    for step in STEPS {
-        let copies = Copies::after_step(step, Compiler::with_opt_level(0));
-        let correct = read(copies.store_path());
-        copies.apply(&find_patch(MISTAKES_DIR, step));
-        let wrong = read(copies.store_path());
-
-        let name = chapter_name(step);
-        let chapter = read_book_file(name);
-        let diffs = find_blocks(&chapter, "diff");
-        let [diff] = diffs.as_slice() else { panic!("{name} must have one diff") };
-
-        let before = side_of_diff(diff, '-');
-        let after = side_of_diff(diff, '+');
-        assert!(is_excerpt_of(&before, &correct), "outdated in {name}:\n{before}");
-        assert!(is_excerpt_of(&after, &wrong), "outdated in {name}:\n{after}");
-    }
-}
-
-/// Returns the unchanged lines of a diff, together with those that have this sign.
-fn side_of_diff(diff: &str, sign: char) -> String {
-    let mut lines = Vec::new();
-    for line in diff.lines() {
-        if let Some(code) = line.strip_prefix([' ', sign]) {
-            lines.push(code);
-        }
-    }
-    lines.join("\n")
+    assert_simulation_reports(&copies, property);
 }
 
 /// Replaces a piece of the store after `step`, and expects the simulation to report `property`.
 fn assert_simulation_finds(step: usize, correct: &str, wrong: &str, property: &str) {
-    require!(have("patch", "patch"));
+    require!(can_reach_step(step));
     let copies = Copies::after_step(step, Compiler::with_opt_level(0));
     let source = read(copies.store_path());
     assert_has(&source, correct);
     copies.compiler.write_source("third", &source.replace(correct, wrong));
 
-    let output = run(copies.compile_simulation().env("SEEDS", "10000"), "");
+    assert_simulation_reports(&copies, property);
+}
 
-    assert_has(output.stdout, &format!("{property} is violated: "));
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_leader_that_counts_entries_written_during_its_fsync() {
+    assert_simulation_finds_mistake(1, "Leader Completeness");
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_read_that_is_confirmed_by_an_earlier_heartbeat() {
+    assert_simulation_finds_mistake(2, "Read Confirmation");
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_snapshot_that_is_renamed_before_it_is_synced() {
+    assert_simulation_finds_mistake(4, "Latest Term");
 }
 
 #[test]
@@ -234,8 +187,8 @@ fn a_node_without_descriptors_serves_its_clients_and_postpones_snapshots() {
     const WRITES_PER_COMPACTION: usize = 100;
     const SNAPSHOT: &str = "SNAPSHOT 9 leader 500 9 500\nx 2\n\n";
 
-    require!(have("patch", "patch"));
-    let copies = Copies::after_step(STEPS.len(), Compiler::with_opt_level(0));
+    require!(can_reach_step(LAST_STEP));
+    let copies = Copies::after_step(LAST_STEP, Compiler::with_opt_level(0));
     let program = shell_quote(copies.compiler.compile(&copies.store_path()));
     let data_dir = copies.compiler.out_dir.path();
     let port = free_port();
@@ -264,7 +217,7 @@ fn a_node_without_descriptors_serves_its_clients_and_postpones_snapshots() {
 #[test]
 #[ignore = "takes two minutes"]
 fn the_last_two_steps_pass_the_main_and_the_consensus_track() {
-    require!(have("patch", "patch"));
+    require!(can_reach_step(LAST_STEP));
     let judge_compiler = Compiler::with_opt_level(1);
     let judge = Judge::compile(&judge_compiler);
 
