@@ -46,7 +46,8 @@ impl SmallNode {
 // Each log holds a complete write of `name`, and a write of `city` that ends in mid-character.
 const SECOND_LOG: &[u8] = b"*4\r\n$4\r\nCOPY\r\n$4\r\nname\r\n$1\r\n1\r\n$5\r\nDylan\r\n\
                             *4\r\n$4\r\nCOPY\r\n$4\r\ncity\r\n$1\r\n2\r\n$5\r\nK\xc3";
-const THIRD_LOG: &[u8] = b"VOTE 1 \n0 1 PUT name Dylan\n1 1 PUT city K\xc3";
+// The line without a candidate lacks its last space, as when a reader of chapter 8 types it.
+const THIRD_LOG: &[u8] = b"VOTE 1\n0 1 PUT name Dylan\n1 1 PUT city K\xc3";
 const FOURTH_LOG: &[u8] = b"name 1 Dylan\ncity 2 K\xc3";
 
 fn assert_recovers(store: &str, log: &[u8]) {
