@@ -3,11 +3,17 @@
 //! A student's notes and experiments are not part of the project, so only the files that Git tracks
 //! are judged. To have a new file checked, `git add` it.
 
+// Several targets include this file by its path, so the path of its submodule must be given too.
+#[path = "tokens.rs"]
+mod tokens;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+use self::tokens::Kind;
 
 /// Returns the root directory of the repository.
 pub fn repository() -> &'static Path {
@@ -74,13 +80,45 @@ pub fn is_test_file(path: &Path) -> bool {
     relative_path(path).split('/').any(|part| part == "tests" || part == "tests.rs")
 }
 
-/// Removes the comment lines from a file, and the test module at its end.
+/// Removes the comments, blank lines and indentation from a file, and the test module at its end.
 pub fn strip_comments_and_tests(text: &str) -> String {
-    let before_tests = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+    let uncommented = strip_tokens(text, Kind::Comment);
+    let mut code = significant_lines(&uncommented).join("\n");
 
-    let code_lines: Vec<&str> =
-        before_tests.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    code_lines.join("\n")
+    if let Some(tests_start) = code.find("#[cfg(test)]\nmod tests {") {
+        code.truncate(tests_start);
+    }
+    code
+}
+
+/// Removes the string literals from Rust source code.
+pub fn strip_strings(code: &str) -> String {
+    strip_tokens(code, Kind::String)
+}
+
+fn strip_tokens(source: &str, unwanted: Kind) -> String {
+    let mut kept = String::new();
+    for (kind, text) in tokens::split(source) {
+        if kind != unwanted {
+            kept.push_str(text);
+        }
+    }
+    kept
+}
+
+/// Returns the lines that are not blank, without their indentation.
+pub fn significant_lines(code: &str) -> Vec<&str> {
+    code.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+}
+
+/// Returns the contents of a page's code blocks of one language.
+pub fn find_blocks<'t>(text: &'t str, language: &str) -> Vec<&'t str> {
+    let mut blocks = Vec::new();
+    for rest in text.split(&format!("\n```{language}\n")).skip(1) {
+        let (block, _) = rest.split_once("```").expect("the end of the block");
+        blocks.push(block);
+    }
+    blocks
 }
 
 /// Returns the identifier at the start of `text`, or an empty string if there is none.
@@ -102,32 +140,26 @@ pub fn program_string_literals(directory: &str) -> Vec<String> {
             continue;
         }
 
-        let source = read(&path);
-        let end = source.find("#[cfg(test)]\nmod tests {").unwrap_or(source.len());
-        literals.extend(string_literals(&source[..end]));
+        let code = strip_comments_and_tests(&read(&path));
+        for (kind, text) in tokens::split(&code) {
+            if kind == Kind::String {
+                literals.push(strip_quotes_and_escapes(text));
+            }
+        }
     }
     literals
 }
 
-/// Returns the string literals in Rust source code. Escape sequences are left out.
-fn string_literals(source: &str) -> Vec<String> {
-    // Remove the quotation marks that do not delimit a string: those in comments and characters.
-    let code_lines: Vec<&str> =
-        source.lines().map(str::trim_start).filter(|line| !line.starts_with("//")).collect();
-    let code = code_lines.join("\n").replace("'\"'", "");
-
-    let mut literals = Vec::new();
-    let mut open_literal: Option<String> = None;
-    let mut characters = code.chars();
+fn strip_quotes_and_escapes(literal: &str) -> String {
+    let mut text = String::new();
+    let mut characters = literal.chars();
     while let Some(character) = characters.next() {
-        match (character, &mut open_literal) {
-            ('"', None) => open_literal = Some(String::new()),
-            ('"', Some(_)) => literals.extend(open_literal.take()),
+        match character {
+            '"' => {}
             // This also joins the lines of a literal that continues after a backslash.
-            ('\\', Some(_)) => _ = characters.next(),
-            (_, Some(literal)) => literal.push(character),
-            (_, None) => {}
+            '\\' => _ = characters.next(),
+            _ => text.push(character),
         }
     }
-    literals
+    text
 }

@@ -3,7 +3,7 @@
 //! `src/README.md` gives each of these modules a *layer*. Someone who reads them from the lowest
 //! layer up should not come across code that depends on a higher one. The compiler allows any
 //! module of a crate to use any other, so these tests enforce the layering, by searching the source
-//! for paths that begin with `crate::`. Comments and tests are exempt.
+//! for paths that begin with `crate::`. Comments, strings and tests are exempt.
 
 #[allow(dead_code)]
 #[path = "../common/sources.rs"]
@@ -14,6 +14,7 @@ use std::path::Path;
 
 use sources::{
     find_files, is_test_file, leading_identifier, read, relative_path, strip_comments_and_tests,
+    strip_strings,
 };
 
 /// A permitted import of a higher layer.
@@ -98,7 +99,7 @@ impl Layers {
             return vec![format!("{path}: `{module}` has no layer in src/README.md")];
         }
 
-        let code = strip_comments_and_tests(text);
+        let code = strip_strings(&strip_comments_and_tests(text));
         let mut violations = Vec::new();
         for imported in imported_modules(&code) {
             let connects_a_mode = imported == "node" && NODE_ADAPTERS.contains(&path);
@@ -139,7 +140,7 @@ impl Layers {
 fn declared_modules(path: &str) -> Vec<String> {
     let mut modules = Vec::new();
 
-    for line in read(path).lines() {
+    for line in strip_comments_and_tests(&read(path)).lines() {
         if let Some((_, rest)) = line.split_once("mod ")
             && let Some(name) = rest.strip_suffix(';')
         {
@@ -221,6 +222,33 @@ fn permitted_imports_are_not_reported() {
 
     let comment_and_test = "/// crate::node\n#[cfg(test)]\nmod tests {\nuse crate::node";
     assert_eq!(count_violations("store/scan.rs", comment_and_test), 0);
+}
+
+#[test]
+fn a_note_is_no_import_and_hides_none() {
+    let notes = [
+        "f(); // See crate::node, or super::super.\n",
+        "f(); // A 3.5\" disk, with all of src/*\n",
+        "/* See\n/* also */ crate::node. */",
+        r#"log::debug!("\"crate::node\" at http://{}", '"');"#,
+        r##"log::debug!(r#"in "crate::node" \"#);"##,
+    ];
+
+    for note in notes {
+        assert_eq!(count_violations("store/scan.rs", note), 0, "{note}");
+
+        let note_and_import = format!("{note} use crate::node::Node;");
+        assert_eq!(count_violations("store/scan.rs", &note_and_import), 1, "{note}");
+    }
+}
+
+#[test]
+fn only_the_test_module_itself_is_exempt() {
+    let annotated = "#[cfg(test)] // A note.\n\nmod tests {\nuse crate::node::Node;";
+    assert_eq!(count_violations("store/scan.rs", annotated), 0);
+
+    let in_another_file = "#[cfg(test)]\nmod tests;\nuse crate::node::Node;";
+    assert_eq!(count_violations("store/mod.rs", in_another_file), 1);
 }
 
 #[test]
