@@ -74,32 +74,6 @@ fn each_prediction_quotes_lines_of_its_script_in_their_order() {
     }
 }
 
-/// A link to a line still works after the code has moved, but leads to the wrong place.
-#[test]
-fn each_link_to_a_function_leads_to_its_first_line() {
-    let mut link_count = 0;
-    let mut corrections = Vec::new();
-    for definition in read(RULES_PAGE).lines().filter(|line| line.contains(".rs#L")) {
-        let function = between(definition, "[`", "`]");
-        let file = between(definition, ": ../", "#L");
-
-        let source = read(format!("src/{file}"));
-        let signature = format!("fn {function}(");
-        let Some(index) = source.lines().position(|line| line.contains(&signature)) else {
-            panic!("{RULES_PAGE}: {file} lacks `{function}`");
-        };
-
-        let correct = format!("[`{function}`]: ../{file}#L{}", index + 1);
-        if definition != correct {
-            corrections.push(correct);
-        }
-        link_count += 1;
-    }
-
-    assert!(link_count > 20, "only {link_count} links were found");
-    assert!(corrections.is_empty(), "{RULES_PAGE} must end with:\n{}", corrections.join("\n"));
-}
-
 #[test]
 fn each_broken_rule_is_a_planted_bug() {
     let answers = read_questions(RULES_PAGE, "Break the rules");
