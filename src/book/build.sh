@@ -22,8 +22,6 @@ pages=$book/pages
 sidebar=$pages/SUMMARY.md
 # The target of a link to a file that needs a wrapper. A web address has a colon.
 wrapped_target='[^ :()]+\.(rs|sh|txt|patch)'
-# Such a target may end with the number of a line.
-line_anchor='(#L[0-9]+)?'
 
 # mdBook gives each block of code a button that copies all of it, but prompts and output cannot be
 # pasted into a shell. So this filter splits each `console` or `text` block. A command gets a block
@@ -81,18 +79,18 @@ split_transcripts() {
 copy_page() {
     local page=$1
     mkdir -p "$pages/$(dirname "$page")"
-    sed -E -e "s/^(\[.*\]: $wrapped_target)$line_anchor\$/\1.md\3/" \
-        -e "s/(\]\($wrapped_target)$line_anchor\)/\1.md\3)/g" "$page" |
+    sed -E -e "s/^(\[.*\]: $wrapped_target)\$/\1.md/" \
+        -e "s/(\]\($wrapped_target)\)/\1.md)/g" "$page" |
         split_transcripts >"$pages/$page"
 }
 
 # Prints the files to which a page links and which need a wrapper, as paths in the repository.
 print_linked_files() {
-    local page=$1 target link=$wrapped_target$line_anchor
+    local page=$1 target
     # grep fails if the page has no such link.
-    { grep -oE "\]: $link\$|\]\($link\)" "$page" || true; } | tr -d ']:() ' |
+    { grep -oE "\]: $wrapped_target\$|\]\($wrapped_target\)" "$page" || true; } | tr -d ']:() ' |
         while read -r target; do
-            target=$repository/$(dirname "$page")/${target%#*}
+            target=$repository/$(dirname "$page")/$target
             if [[ ! -f $target ]]; then
                 echo "$page links to a file that does not exist: $target" >&2
                 exit 1
@@ -136,7 +134,7 @@ wrap_code() {
     local file=$1 title=$2
     {
         printf '<div class="listing"><pre class="line-numbers">'
-        awk '{ printf "<a id=\"L%d\" href=\"#L%d\">%d</a>\n", NR, NR, NR }' "$file"
+        awk '{ print NR }' "$file"
         echo '</pre>'
         # The extension names the language. In `rust`, unlike `rs`, mdBook would hide some lines.
         print_code_block "$file" "${file##*.}"
