@@ -8,6 +8,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use crate::cluster::NodeNumber;
+use crate::machine;
 use crate::transcript::{EventKind, Transcript, to_text};
 
 /// How long a client waits for each reply.
@@ -17,10 +18,17 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 pub const NOT_CONNECTED: &str = "(no connection)";
 const TIMED_OUT: &str = "(no reply in time)";
 const HUNG_UP: &str = "(the node hung up)";
+/// Precedes the bytes of a reply whose end never came.
+const UNFINISHED: &str = "(unfinished reply: ";
 
-/// Whether a request was refused, or got no reply.
+/// Whether a request was refused, or got no complete reply.
 pub fn is_failure(reply: &str) -> bool {
-    reply.starts_with("ERROR") || [NOT_CONNECTED, TIMED_OUT, HUNG_UP].contains(&reply)
+    let is_missing = [NOT_CONNECTED, TIMED_OUT, HUNG_UP].contains(&reply);
+    reply.starts_with("ERROR") || is_missing || is_unfinished(reply)
+}
+
+pub fn is_unfinished(reply: &str) -> bool {
+    reply.starts_with(UNFINISHED)
 }
 
 type Connection = BufReader<TcpStream>;
@@ -44,9 +52,9 @@ pub struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub fn connect(node: NodeNumber, port: u16, transcript: &'a Transcript) -> Client<'a> {
-        let connection = TcpStream::connect(("127.0.0.1", port)).map(|stream| {
-            stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("the timeout is not zero");
-            BufReader::new(stream)
+        let connection = machine::connect(port).and_then(|stream| {
+            stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+            Ok(BufReader::new(stream))
         });
         Client { node, transcript, connection }
     }
@@ -81,9 +89,11 @@ impl<'a> Client<'a> {
 
     fn send_and_record(&mut self, request: &str, encoded: &[u8], protocol: Protocol) -> String {
         let start = self.transcript.now();
-        let reply = match self.round_trip(encoded, protocol) {
+        let mut received = Vec::new();
+        let reply = match self.round_trip(encoded, protocol, &mut received) {
             Ok(reply) => reply,
             Err(_) if self.connection.is_err() => NOT_CONNECTED.into(),
+            Err(_) if !received.is_empty() => format!("{UNFINISHED}{})", to_text(&received)),
             // A read timeout is `WouldBlock` on Unix, and `TimedOut` on Windows.
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 TIMED_OUT.into()
@@ -96,39 +106,56 @@ impl<'a> Client<'a> {
         reply
     }
 
-    fn round_trip(&mut self, encoded: &[u8], protocol: Protocol) -> io::Result<String> {
+    /// Collects the bytes of the reply in `received`, so that the caller has them after an error.
+    fn round_trip(
+        &mut self,
+        encoded: &[u8],
+        protocol: Protocol,
+        received: &mut Vec<u8>,
+    ) -> io::Result<String> {
         let connection = self.connection.as_mut().map_err(|error| error.kind())?;
         connection.get_mut().write_all(encoded)?;
         match protocol {
-            Protocol::Line => read_line(connection),
-            Protocol::Resp => read_resp_reply(connection),
+            Protocol::Line => read_line(connection, received),
+            Protocol::Resp => read_resp_reply(connection, received),
         }
     }
 }
 
-fn read_line(connection: &mut Connection) -> io::Result<String> {
-    let mut line = Vec::new();
-    if connection.read_until(b'\n', &mut line)? == 0 {
+fn read_line(connection: &mut Connection, received: &mut Vec<u8>) -> io::Result<String> {
+    if connection.read_until(b'\n', received)? == 0 {
         return Err(ErrorKind::UnexpectedEof.into());
     }
-    Ok(to_text(line.trim_ascii_end()))
+    Ok(to_text(received.trim_ascii_end()))
 }
 
 /// Reads a RESP reply, and translates it to the line protocol's wording.
-fn read_resp_reply(connection: &mut Connection) -> io::Result<String> {
-    let line = read_line(connection)?;
+fn read_resp_reply(connection: &mut Connection, received: &mut Vec<u8>) -> io::Result<String> {
+    let line = read_line(connection, received)?;
     match line.split_at_checked(1) {
         Some(("$", "-1")) => Ok("NOT_FOUND".into()),
-        Some(("$", len)) => {
-            let len: usize = len.parse().map_err(io::Error::other)?;
-            let mut value = vec![0; len + "\r\n".len()];
-            connection.read_exact(&mut value)?;
-            Ok(to_text(&value[..len]))
-        }
+        Some(("$", len)) => match len.parse() {
+            Ok(len) => read_resp_value(connection, len, received),
+            Err(_) => Ok(line),
+        },
         Some(("-", reason)) if reason.starts_with("ERROR") => Ok(reason.into()),
         Some(("-", reason)) => Ok(format!("ERROR {reason}")),
         Some(("+" | ":", text)) => Ok(text.into()),
         // A node that does not speak RESP may refuse it with a plain line.
         _ => Ok(line),
     }
+}
+
+/// Reads a value of `len` bytes, and the line break after it.
+fn read_resp_value(
+    connection: &mut Connection,
+    len: usize,
+    received: &mut Vec<u8>,
+) -> io::Result<String> {
+    let start = received.len();
+    let total_len = len.saturating_add("\r\n".len());
+    if connection.take(total_len as u64).read_to_end(received)? < total_len {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    Ok(to_text(&received[start..start + len]))
 }

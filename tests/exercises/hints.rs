@@ -1,11 +1,14 @@
 //! The judge's hint follows from the symptom, and not from the step in which it appears.
 //!
-//! Each test gives one read a different wrong reply: that of `colour` at the end of step 14, after
-//! the network has healed. Real bugs cause the same symptoms, but not in every run.
+//! Each of the `CASES` gives one read a different wrong reply: that of `colour` at the end of step
+//! 14, after the network has healed. Real bugs cause the same symptoms, but not in every run. The
+//! `SLIPS` are mistakes that a beginner makes in the first steps.
 
+use std::process::Command;
 use std::thread;
 
-use super::{Compiler, Judge, read_book_file, read_transcript};
+use super::{Compiler, Expected, Judge, read_book_file, read_transcript};
+use crate::common::{have, in_threads, require, run};
 
 /// An addition to the state machine of `third.rs`. It gives the reply that `$REPLY` names until the
 /// store has `$UNTIL_KEYS` keys. The step itself writes three.
@@ -48,7 +51,7 @@ const CASES: [Case; 6] = [
     Case {
         reply: "None",
         until_keys: FOREVER,
-        promise: "A client gets the reply to its own request",
+        promise: "A write that was acknowledged during a partition",
         hint: None,
     },
     Case {
@@ -105,4 +108,57 @@ fn assert_shows_a_granted_vote(transcript: &str) {
     let (connection, _) = rest.split_once(": ").expect(grant);
 
     assert!(transcript.contains(&format!("receives on {connection}: VOTE ")), "{transcript}");
+}
+
+/// A change to `first.rs`, and what the report of a step must then contain.
+struct Slip {
+    correct: &'static str,
+    wrong: &'static str,
+    step: usize,
+    report: &'static str,
+}
+
+const SLIPS: [Slip; 3] = [
+    // A reply has no line break.
+    Slip {
+        correct: r"{reply}\r\n",
+        wrong: "{reply}",
+        step: 1,
+        report: "PUT name Dylan Thomas ─► (unfinished reply: OK)",
+    },
+    // After a restart, a key has a value that no client has written.
+    Slip {
+        correct: "HashMap::new()",
+        wrong: r#"HashMap::from([("key".into(), "garbled".into())])"#,
+        step: 4,
+        report: "Hint: Append each `PUT` and `DELETE`",
+    },
+    // The larger value wins. The nodes converge, although they have no versions.
+    Slip {
+        correct: "self.store.insert(key.into(), value.into());",
+        wrong: "let old = self.store.entry(key.into()).or_default();
+            *old = value.max(old.as_str()).into();",
+        step: 5,
+        report: "Hint: Compare versions, not values.",
+    },
+];
+
+#[test]
+#[ignore = "takes three quarters of a minute"]
+fn the_report_shows_a_beginners_slip() {
+    let compiler = Compiler::with_opt_level(0);
+    let judge = Judge::compile(&compiler);
+    let source = read_book_file("first.rs");
+
+    in_threads(SLIPS.len(), |index| {
+        let Slip { correct, wrong, step, report } = SLIPS[index];
+        let store = compiler.compile_text(&format!("slip{index}"), &source.replace(correct, wrong));
+        judge.assert_verdict(&[store], step, Expected::Fail(report));
+    });
+
+    // Like `kill -9`, `os._exit` gives Python no chance to flush its output.
+    require!(have("python3", "python3"));
+    let mut command = Command::new(&judge.path);
+    command.args(["python3", "-c", "import os; print('my debug line'); os._exit(1)"]);
+    run(command.env_remove("PYTHONUNBUFFERED"), "").expect(1, "…my debug line…", "");
 }

@@ -5,6 +5,7 @@
 //! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
+//! - The judge says so if the machine keeps it from running: `obstacles.rs`.
 //! - The patches that make `third.rs` practical work, and match their chapters: `practical/`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
 //! - The single-file stores explain a beginner's slips: `slips.rs`.
@@ -18,6 +19,7 @@
 mod hints;
 mod lessons;
 mod mistakes;
+mod obstacles;
 mod patches;
 pub mod practical;
 mod recovery;
@@ -119,6 +121,9 @@ fn read_book_file(name: &str) -> String {
     fs::read_to_string(repository().join("src/book").join(name)).expect(name)
 }
 
+/// A store must compile without warnings, except the one for a reader's `///` inside a function.
+const LINTS: [&str; 2] = ["-Dwarnings", "-Aunused_doc_comments"];
+
 /// Compiles programs with `rustc` alone, as a reader would.
 struct Compiler {
     out_dir: TempDir,
@@ -139,8 +144,8 @@ impl Compiler {
         let name = Path::new(source).file_stem().unwrap();
         let program = self.out_dir.path().join(name).display().to_string();
         let opt_level = format!("-Copt-level={}", self.opt_level);
-        let args = ["--edition=2024", &opt_level, "-Dwarnings", source, "-o", &program];
-        run(Command::new("rustc").args(args).args(options), "").success();
+        let args = ["--edition=2024", &opt_level, source, "-o", &program];
+        run(Command::new("rustc").args(args).args(LINTS).args(options), "").success();
         program
     }
 

@@ -6,23 +6,30 @@
 //! Ctrl-C reaches them directly.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
-use std::process::{self, Child, Command, Stdio};
+use std::process::{Child, Command, Stdio};
+
+use crate::machine::{cannot_run, or_exit};
 
 /// When the program exits or stdin is closed, `kill -9 0` kills the whole process group, which
 /// includes any processes that the program has started.
 const SUPERVISOR_SCRIPT: &str =
     r#"("$@" </dev/null; echo "The program has ended: $?"; kill -9 0) & read _; kill -9 0"#;
 
+/// Whether a node's output ends with a shell's exit code for a program that is not executable (126)
+/// or missing (127).
+pub fn could_not_execute(output: &str) -> bool {
+    [126, 127].iter().any(|code| output.ends_with(&format!("The program has ended: {code}\n")))
+}
+
 /// Ends the judge if this system cannot pause a process. Windows has no `SIGSTOP`.
 pub fn exit_unless_pausing_works() {
     if !cfg!(unix) {
-        eprintln!(
-            "This step pauses a node, which the judge cannot do on Windows. Run it under WSL, or \
-             choose a later step by its number."
+        cannot_run(
+            "this step pauses a node, which is not possible on Windows. Run it under WSL, or \
+             choose a later step by its number.",
         );
-        process::exit(2);
     }
 }
 
@@ -32,7 +39,7 @@ pub struct Supervisor(Child);
 impl Supervisor {
     /// Runs `program` with its arguments and its additional environment variables. Whatever it
     /// prints is appended to the file `output`.
-    pub fn start(mut program: Command, output: &Path) -> io::Result<Supervisor> {
+    pub fn start(mut program: Command, output: &Path) -> Supervisor {
         if cfg!(unix) {
             let mut shell = shell_in_own_group(SUPERVISOR_SCRIPT);
             shell.arg(program.get_program()).args(program.get_args());
@@ -40,9 +47,12 @@ impl Supervisor {
             program = shell;
         }
 
-        let output = File::options().append(true).create(true).open(output)?;
-        program.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
-        Ok(Supervisor(program.spawn()?))
+        let opening = format!("open {}", output.display());
+        let stdout = or_exit(File::options().append(true).create(true).open(output), &opening);
+        let stderr = or_exit(stdout.try_clone(), &opening);
+        program.stdin(Stdio::piped()).stdout(stdout).stderr(stderr);
+
+        Supervisor(or_exit(program.spawn(), &format!("start {}", program.get_program().display())))
     }
 
     pub fn is_running(&mut self) -> bool {
@@ -57,11 +67,11 @@ impl Supervisor {
         let script = format!("kill -s STOP -- -{group}; echo; read _; kill -s CONT -- -{group}");
         let mut command = shell_in_own_group(&script);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut shell = command.spawn().expect("sh can be started");
+        let mut shell = or_exit(command.spawn(), "start sh");
 
         // Wait for the `echo`. On a busy machine, the node could otherwise run on for a while.
         let output = shell.stdout.as_mut().expect("stdout is a pipe");
-        output.read_exact(&mut [0]).expect("the shell prints a line");
+        or_exit(output.read_exact(&mut [0]), "pause a node");
         Pause(shell)
     }
 }

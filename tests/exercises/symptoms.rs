@@ -89,7 +89,7 @@ pub fn report_reply(
         Symptom::NoProgress => report_no_progress(cluster, &keys, expected),
         Symptom::WrongState => transcript.report(promise, &keys, expected),
         Symptom::OtherRequestsReply => transcript.report(Promise::OwnReply, &keys, expected),
-        Symptom::Nonsense => transcript.report(Promise::OwnReply, &keys, expected).without_hint(),
+        Symptom::Nonsense => transcript.report(promise, &keys, expected).without_hint(),
     }
 }
 
