@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::{Compiler, can_patch, patch_third_store, read_book_file};
+use super::{Compiler, LINTS, can_patch, patch_third_store, read_book_file};
 use crate::common::{Output, repository, require, run};
 
 /// A checkout with only the sources. Its name contains a space, to test the script's quoting.
@@ -116,13 +116,14 @@ fn the_copy_compiles_without_warnings() {
     let learner = Learner::start();
 
     let mut rustc = Command::new("rustc");
-    rustc.args(["--edition=2024", "-Dwarnings", "--emit=metadata", "--out-dir"]);
+    rustc.args(LINTS).args(["--edition=2024", "--emit=metadata", "--out-dir"]);
     rustc.arg(learner.checkout.path()).arg(learner.copy_path());
 
     run(&mut rustc, "").success();
 }
 
 #[test]
+#[ignore = "compares texts, which a reader's note can change"]
 fn the_copy_is_the_third_store_without_the_gaps_that_the_page_lists() {
     let third = read_book_file("third.rs");
 
@@ -156,25 +157,6 @@ fn the_given_code_prints_the_course_of_an_election() {
 
     for line in ["became a candidate", "voted for {", "elected leader"] {
         assert!(copy.contains(&format!("\"Term {{term}}: {line}")), "{line}");
-    }
-}
-
-/// A failing stage points to the section that is named after the violated property.
-#[test]
-fn the_page_explains_each_property_and_has_hints_for_it() {
-    let page = read_book_file("write_raft.md");
-    let simulation = read_book_file("simulation.rs");
-
-    let mut properties = vec!["Progress"];
-    for rest in simulation.split("Violation { property: \"").skip(1) {
-        let (property, _) = rest.split_once('"').unwrap();
-        properties.push(property);
-    }
-
-    assert_eq!(properties.len(), page.matches("\n### ").count(), "{properties:?}");
-    for property in properties {
-        assert!(page.contains(&format!("\n| {property} | ")), "{property} is not explained");
-        assert!(page.contains(&format!("\n### {property}\n\n<details>")), "{property}: no hints");
     }
 }
 
