@@ -40,6 +40,7 @@ mod macros;
 mod measure;
 pub mod network;
 mod ports;
+pub mod prefix_proxy;
 mod process;
 mod processor_time;
 mod proxy;

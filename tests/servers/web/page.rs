@@ -1,14 +1,11 @@
 //! The key editor of the page that a node serves, tested in a real browser. It stores exactly what
 //! the user meant, under the key that the user meant, and never runs what others have stored.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::thread;
-
 use serde_json::Value;
 
 use crate::common::browser::Browser;
-use crate::common::{MIB, RawConnection, Server, http, listen, put_all, start_and_connect};
+use crate::common::prefix_proxy::serve_under_prefix;
+use crate::common::{MIB, RawConnection, Server, http, put_all, start_and_connect};
 
 #[test]
 #[ignore = "drives a browser"]
@@ -287,10 +284,8 @@ fn a_late_response_does_not_replace_the_key_being_shown() {
 fn the_page_works_at_any_path_of_a_proxy() {
     let Some(browser) = Browser::start() else { return };
     let server = Server::start(&[]);
-    let node_port = server.port;
-    let proxy_port = listen(move |client| drop(proxy_request(client, node_port)));
 
-    browser.open_at(&format!("http://127.0.0.1:{proxy_port}/kvstore/"));
+    browser.open_at(&serve_under_prefix(server.port));
 
     browser.wait_for_text("#state", "ready");
     browser.put("colour", "red");
@@ -315,29 +310,4 @@ fn open_page() -> Option<(Browser, Server, RawConnection)> {
     let (server, connection) = start_and_connect(&[]);
     browser.open(server.port);
     Some((browser, server, connection))
-}
-
-/// Passes one request on to the node on `node_port`, if its path begins with `/kvstore/`.
-fn proxy_request(mut client: TcpStream, node_port: u16) -> io::Result<()> {
-    let mut request_line = Vec::new();
-    while !request_line.ends_with(b"\r\n") {
-        let mut byte = [0];
-        client.read_exact(&mut byte)?;
-        request_line.push(byte[0]);
-    }
-
-    let request_line = String::from_utf8_lossy(&request_line);
-    let Some((method, rest)) = request_line.split_once(" /kvstore/") else {
-        return client.write_all(b"HTTP/1.0 404 Not Found\r\n\r\n");
-    };
-
-    // Only the first request of a connection is rewritten, so there must be no second one.
-    let mut node = TcpStream::connect(("127.0.0.1", node_port))?;
-    write!(node, "{method} /{rest}Connection: close\r\n")?;
-
-    let mut from_client = client.try_clone()?;
-    let mut to_node = node.try_clone()?;
-    thread::spawn(move || io::copy(&mut from_client, &mut to_node));
-    io::copy(&mut node, &mut client)?;
-    client.shutdown(Shutdown::Both)
 }

@@ -15,6 +15,12 @@ const REPORT_AGE_MAX_MS = 2500;
 /** The page keeps as many events as the supervisor does. */
 const EVENTS_MAX = 2000;
 
+/**
+ * A proxy may serve the page under a prefix, such as `/proxy/9080/`. A relative URL would keep that too,
+ * but also a password in the page's URL, which `fetch` rejects.
+ */
+const BASE_URL = location.origin + location.pathname.replace(/\/[^/]*$/, "");
+
 /** The latest response to `/state.json`. */
 let cluster = null;
 
@@ -28,9 +34,8 @@ let lastEventNumber = 0;
 const clusterBeforeEvent = new WeakMap();
 
 async function sendRequest(path, method) {
-  // `location.origin` leaves out a password in the page's URL, which `fetch` would reject.
   const signal = AbortSignal.timeout(method === "GET" ? POLL_TIMEOUT_MS : ACTION_TIMEOUT_MS);
-  const response = await fetch(location.origin + path, { method, signal });
+  const response = await fetch(BASE_URL + path, { method, signal });
   if (!response.ok) {
     throw new Error((await response.text()).trim());
   }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::browser::Browser;
+use crate::common::prefix_proxy::serve_under_prefix;
 use crate::common::{assert_has, run_client, wait_for_text, wait_until};
 
 pub const LAPTOP_WIDTH: u32 = 1280;
@@ -78,6 +79,20 @@ fn an_explanation_ends_when_another_fault_makes_it_untrue() {
     wait_for_part(&browser, "#guide-title", "All nodes follow");
     browser.click(&format!("[aria-label='Kill {killed}']"));
     browser.wait_for_text("#guide-title", &format!("{killed} is down"));
+}
+
+/// A page that requested absolute paths would miss the proxy's prefix.
+#[test]
+#[ignore = "drives a browser"]
+fn the_page_works_at_any_path_of_a_proxy() {
+    let Some(browser) = Browser::start() else { return };
+    let demo = RunningDemo::start("--eventual");
+
+    browser.open_at(&serve_under_prefix(demo.page_port));
+    browser.wait_for_text("#load", "The clients are writing.");
+
+    browser.press_enter("#pause-clients");
+    browser.wait_for_text("#load", "The clients are paused.");
 }
 
 /// The survivor notices the crash at once. It then waits for the user, and not for a timer.
