@@ -3,7 +3,7 @@
 //! | request | effect |
 //! |---|---|
 //! | `GET /` | returns the page |
-//! | `GET /first.md` | returns the lesson that follows the demo |
+//! | `GET /first.md` | returns chapter 3 of the book |
 //! | `GET /state.json` | returns the nodes, the counter and the events; see [`StateQuery`] |
 //! | `POST /nodes/<port>/kill`, `/restart`, `/pause`, `/resume` | acts on a node's process |
 //! | `POST /links/<port>/<port>/cut`, `/heal` | acts on the link between two nodes |

@@ -115,8 +115,9 @@ function areLossesPending({ lost }) {
 }
 
 function describeLosses(counter) {
+  // The count assumes that the most complete copy survives. But the one with the last write does.
   const noun = counter.lost === 1 ? "write" : "writes";
-  return areLossesPending(counter) ? `${noun} will end up lost` : `acknowledged ${noun} lost`;
+  return areLossesPending(counter) ? "or more writes will be lost" : `acknowledged ${noun} lost`;
 }
 
 function describeAudit(counter, isCurrent) {

@@ -1,7 +1,7 @@
-// The end of the labs: what they have shown, something to try, and the next lesson.
+// The end of the labs: what they have shown, something to try, and where the course starts.
 //
 // It lists only the labs that have given their answer. The viewer may have skipped the others, and can
-// still go back to them. The link to the next lesson is in page.html.
+// still go back to them. The pointer to the course is in page.html.
 
 const RAFT_ENDING = {
   suggestion: "Try this: cut one of the leader's links. Will the follower at its other end take over?",
