@@ -7,9 +7,10 @@ use std::process::Command;
 use super::{Compiler, apply_patch, can_patch, read_book_file};
 use crate::common::{free_port, require, run, test_cases, with_timeout};
 
+/// Other output may come first, because a reader may have added a `println!` to the store.
 #[track_caller]
 fn assert_fails(command: &mut Command, message: &str) {
-    run(command, "").expect(1, "", message);
+    run(command, "").expect(1, "…", &format!("…{message}"));
 }
 
 fn assert_explains_ports_and_peers(program: &str) {
@@ -24,7 +25,7 @@ fn assert_explains_ports_and_peers(program: &str) {
 
     assert_fails(with_timeout(program).arg("--help"), "--help is not a port, …\nusage: …");
     assert_fails(with_timeout(program).args(["ask", "GET", "name"]), "GET is not a port, …");
-    assert_fails(with_timeout(program).args([&port, "--raft"]), "…--raft… localhost:900…");
+    assert_fails(with_timeout(program).args([&port, "--raft"]), "--raft… localhost:900…");
 }
 
 fn assert_explains_a_missing_folder(program: &str, log_name: &str) {
