@@ -1,5 +1,5 @@
-//! The single-file stores recover from a torn write. The judge's `kill -9` almost never produces
-//! one, so these tests write the logs themselves.
+//! The single-file stores recover from their logs. The judge almost never produces a torn write or
+//! a late duplicate, so these tests write the logs themselves.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -7,8 +7,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use super::Compiler;
-use crate::common::{ChildGuard, WAIT_TIMEOUT, free_port, poll, spawn, test_cases};
+use super::{Compiler, can_patch, patch_third_store};
+use crate::common::{
+    ChildGuard, WAIT_TIMEOUT, free_port, lines_of, poll, require, spawn, test_cases,
+};
 
 /// A running node of a single-file store, without peers.
 struct SmallNode {
@@ -23,9 +25,9 @@ impl SmallNode {
         let mut process = ChildGuard(spawn(&mut command));
 
         // The port is open before recovery has ended, so wait for the message.
-        let mut first_line = String::new();
-        BufReader::new(process.0.stdout.as_mut().unwrap()).read_line(&mut first_line).unwrap();
-        assert!(first_line.starts_with("Server started"), "{program} did not start");
+        let stdout = process.0.stdout.as_mut();
+        let has_started = lines_of(stdout).any(|line| line.starts_with("Server started"));
+        assert!(has_started, "{program} did not start");
 
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
@@ -75,4 +77,25 @@ test_cases! {
     third_store_discards_a_torn_write => assert_recovers("third", THIRD_LOG);
     #[ignore = "compiles a store"]
     fourth_store_discards_a_torn_write => assert_recovers("fourth", FOURTH_LOG);
+}
+
+#[test]
+#[ignore = "compiles a store, and waits for an election"]
+fn sessions_execute_neither_a_retry_nor_a_late_duplicate() {
+    let patch = "src/book/patches/sessions.patch";
+    require!(can_patch("third.rs", &[patch]));
+    let compiler = Compiler::with_opt_level(0);
+    let program = compiler.compile_text("sessions", &patch_third_store(patch));
+
+    let log = "VOTE 1\n\
+               0 1 ONCE ann 9 INCR visits\n\
+               1 1 ONCE ann 10 INCR visits\n\
+               2 1 ONCE ann 9 INCR visits\n";
+    let data_dir = tempfile::tempdir().unwrap();
+    let port = free_port();
+    fs::write(data_dir.path().join(format!("third-{port}.log")), log).unwrap();
+
+    let mut node = SmallNode::start(&program, port, data_dir.path());
+    assert_eq!(node.request("ONCE ann 10 INCR visits"), "2");
+    assert_eq!(node.request("GET visits"), "2");
 }
