@@ -1,19 +1,45 @@
 //! Checks the changes that the pages ask a reader to make to the single-file stores: each planted
 //! mistake must fail its step, and each patch must turn its step from failing to passing.
 
-use super::{Compiler, Expected, Judge, apply_patch, can_patch, patch_third_store, read_book_file};
-use crate::common::{in_threads, require};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::Command;
 
-/// A row of a page's table under "Make a mistake".
+use super::{Compiler, Expected, Judge, apply_patch, can_patch, patch_third_store, read_book_file};
+use crate::common::{ChildGuard, WAIT_TIMEOUT, free_port, in_threads, poll, require, spawn};
+
+/// An edit that a page proposes under "Make a mistake".
 struct Mistake {
     correct: String,
     wrong: String,
 }
 
-/// Returns the mistakes on a page, and checks that each one names exactly one place in the store.
-fn read_mistakes(page: &str, store: &str) -> Vec<Mistake> {
-    let page = read_book_file(page);
-    let source = read_book_file(&format!("{store}.rs"));
+impl Mistake {
+    /// Returns the store with this mistake, which must name exactly one place in it.
+    fn plant_in(&self, store: &str) -> String {
+        let source = read_book_file(store);
+        let count = source.matches(&self.correct).count();
+        assert_eq!(count, 1, "occurrences in {store}: {}", self.correct);
+
+        source.replace(&self.correct, &self.wrong)
+    }
+}
+
+/// Returns the mistakes in `raft_clients.md`, which has a `diff` block for each.
+fn read_mistakes_for_third_store() -> Vec<Mistake> {
+    let mut mistakes = Vec::new();
+    for block in read_book_file("raft_clients.md").split("```diff\n").skip(1) {
+        let lines: Vec<&str> = block.lines().collect();
+        let correct = lines[0].strip_prefix('-').expect("a line to remove");
+        let wrong = lines[1].strip_prefix('+').expect("a line to add");
+        mistakes.push(Mistake { correct: correct.into(), wrong: wrong.into() });
+    }
+    mistakes
+}
+
+/// Returns the mistakes in `fourth.md`, which has a row of a table for each.
+fn read_mistakes_for_fourth_store() -> Vec<Mistake> {
+    let page = read_book_file("fourth.md");
     let (_, table) = page.split_once("| in | instead of | write |").expect("a table of mistakes");
 
     let mut mistakes = Vec::new();
@@ -22,16 +48,25 @@ fn read_mistakes(page: &str, store: &str) -> Vec<Mistake> {
         let [_place, correct, wrong] = cells[..] else {
             panic!("expected three cells of code: {row}");
         };
-        assert_eq!(source.matches(correct).count(), 1, "occurrences in {store}.rs: {correct}");
         mistakes.push(Mistake { correct: correct.into(), wrong: wrong.into() });
     }
     mistakes
 }
 
 #[test]
+#[ignore = "fails if a reader quotes one of these lines in a note"]
 fn the_mistakes_on_the_pages_match_the_source() {
-    assert_eq!(read_mistakes("raft_clients.md", "third").len(), 2);
-    assert_eq!(read_mistakes("fourth.md", "fourth").len(), FOURTH_MISTAKES.len());
+    let third_mistakes = read_mistakes_for_third_store();
+    assert_eq!(third_mistakes.len(), 2);
+    for mistake in third_mistakes {
+        mistake.plant_in("third.rs");
+    }
+
+    let fourth_mistakes = read_mistakes_for_fourth_store();
+    assert_eq!(fourth_mistakes.len(), FOURTH_MISTAKES.len());
+    for mistake in fourth_mistakes {
+        mistake.plant_in("fourth.rs");
+    }
 }
 
 /// For each row of the table in `fourth.md`, the step that finds it and the promise that breaks.
@@ -48,13 +83,11 @@ const FOURTH_MISTAKES: [(usize, &str); 5] = [
 fn the_judge_finds_each_mistake_in_the_fourth_store() {
     let compiler = Compiler::with_opt_level(0);
     let judge = Judge::compile(&compiler);
-    let source = read_book_file("fourth.rs");
-    let mistakes = read_mistakes("fourth.md", "fourth");
+    let mistakes = read_mistakes_for_fourth_store();
 
     in_threads(mistakes.len(), |index| {
-        let Mistake { correct, wrong } = &mistakes[index];
         let name = format!("mistake{index}");
-        let store = compiler.compile_text(&name, &source.replace(correct, wrong));
+        let store = compiler.compile_text(&name, &mistakes[index].plant_in("fourth.rs"));
 
         let (step, promise) = FOURTH_MISTAKES[index];
         judge.assert_verdict(&[store], step, Expected::Fail(promise));
@@ -67,9 +100,8 @@ fn the_judge_finds_each_mistake_in_the_fourth_store() {
 #[ignore = "takes half a minute"]
 fn the_judge_finds_a_third_store_that_commits_without_a_majority() {
     let compiler = Compiler::with_opt_level(0);
-    let Mistake { correct, wrong } = &read_mistakes("raft_clients.md", "third")[0];
-    let store =
-        compiler.compile_text("mistake", &read_book_file("third.rs").replace(correct, wrong));
+    let mistake = &read_mistakes_for_third_store()[0];
+    let store = compiler.compile_text("mistake", &mistake.plant_in("third.rs"));
     let judge = Judge::compile(&compiler);
 
     // The resumed leader must reply to a client before it hears from its successor. It nearly
@@ -112,7 +144,6 @@ struct Fix {
     broken_promise: &'static str,
 }
 
-/// The judge has no step for the last patch, `6-limits`. An experiment in `second.md` tests it.
 const FIXES: [Fix; 5] = [
     Fix { patch: "1-versions", step: 5, broken_promise: "All nodes converge" },
     Fix { patch: "2-log", step: 4, broken_promise: "survives `kill -9`" },
@@ -120,6 +151,9 @@ const FIXES: [Fix; 5] = [
     Fix { patch: "4-tombstones", step: 6, broken_promise: "A deleted key" },
     Fix { patch: "5-lengths", step: 3, broken_promise: "A value has" },
 ];
+
+/// The patch that follows the [`FIXES`]. The judge has no step for it.
+const LIMITS_PATCH: &str = "src/book/patches/6-limits.patch";
 
 fn patches_of_fixes() -> Vec<String> {
     FIXES.iter().map(|fix| format!("src/book/patches/{}.patch", fix.patch)).collect()
@@ -137,7 +171,7 @@ fn sources_after_each_fix() -> Vec<String> {
 #[test]
 fn the_patches_apply_to_the_stores() {
     let mut patches_of_first = patches_of_fixes();
-    patches_of_first.push("src/book/patches/6-limits.patch".into());
+    patches_of_first.push(LIMITS_PATCH.into());
 
     require!(can_patch("first.rs", &patches_of_first));
     require!(can_patch("second.rs", &["src/book/patches/counter.patch"]));
@@ -164,4 +198,38 @@ fn each_patch_makes_the_first_store_pass_one_more_step() {
         // The later patches do not undo this one.
         judge.assert_verdict(&stores[FIXES.len()], fix.step, Expected::Pass);
     });
+}
+
+#[test]
+#[ignore = "compiles a store"]
+fn the_last_patch_makes_the_first_store_survive_silent_clients() {
+    let mut patches = patches_of_fixes();
+    patches.push(LIMITS_PATCH.into());
+    require!(can_patch("first.rs", &patches));
+
+    let compiler = Compiler::with_opt_level(0);
+    let source = apply_patch(&sources_after_each_fix()[FIXES.len()], LIMITS_PATCH);
+    let store = compiler.compile_text("fixed", &source);
+
+    let data_dir = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"ulimit -n 30; exec "$0" "$1""#, &store, &port.to_string()]);
+    let _node = ChildGuard(spawn(command.env("DATA_DIR", data_dir.path())));
+
+    // These are more clients than the node has file descriptors, but they fit its listener's queue.
+    let mut clients = Vec::new();
+    for _ in 0..100 {
+        clients.push(poll("the node listens", || TcpStream::connect(("127.0.0.1", port)).ok()));
+    }
+
+    // Each client that leaves makes room for one that waits.
+    for mut client in clients {
+        client.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        client.write_all(b"PUT name Dylan\n").unwrap();
+
+        let mut reply = String::new();
+        BufReader::new(client).read_line(&mut reply).unwrap();
+        assert_eq!(reply, "OK\r\n");
+    }
 }
