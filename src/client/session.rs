@@ -361,7 +361,10 @@ pub(crate) fn is_outcome_unknown(message: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::slice;
+
     use super::*;
+    use crate::command::TABLE;
 
     /// Asserts that no command is refused. Each one gets the reply `OK`.
     #[track_caller]
@@ -491,5 +494,32 @@ mod tests {
         send(&mut state, &["PUT"]);
         assert_refused(&mut state, &["WAIT"]);
         send(&mut state, &["WAIT"]);
+    }
+
+    /// A Raft leader that loses its majority replies `outcome unknown`. Like a write whose reply
+    /// was lost, that write may have been executed, and a `WAIT` on a new connection would miss it.
+    #[test]
+    fn a_write_in_doubt_counts_for_wait_whether_its_reply_is_lost_or_an_error() {
+        let error = Response::Error("ERR".into(), OUTCOME_UNKNOWN.into());
+
+        for command in TABLE.iter().filter(|command| command.writes) {
+            let name = command.name;
+            let args = vec![name.as_bytes()];
+
+            let mut lost = SessionState::default();
+            lose_reply(&mut lost, name);
+
+            let mut answered = SessionState::default();
+            answered.after_reply(name, &args, &error);
+
+            let mut pipelined = SessionState::default();
+            pipelined.after_pipeline(&[args], slice::from_ref(&error));
+
+            let cases = [("lost", lost), ("answered", answered), ("pipelined", pipelined)];
+            for (case, mut state) in cases {
+                state.handle_disconnect();
+                assert!(state.before_request("WAIT").is_err(), "WAIT overlooks the {case} {name}");
+            }
+        }
     }
 }
