@@ -299,7 +299,7 @@ fn send(connection: &mut RawConnection, requests: &str) {
 }
 
 /// Reads the replies to `requests`, and returns the last one, or `None` if the connection is lost.
-fn read_last_reply(connection: &mut RawConnection, requests: &str) -> Option<String> {
+pub fn read_last_reply(connection: &mut RawConnection, requests: &str) -> Option<String> {
     let mut reply = None;
     for _ in requests.split("; ") {
         if !has_reply(connection) {

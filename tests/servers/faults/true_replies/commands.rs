@@ -31,12 +31,23 @@ pub const UPDATES: &[&str] = &[
     "APPEND $key x",
     "SETRANGE $key 3 x",
     "RENAME $key renamed",
+    // `EXEC` handles a server command or an invalid request by itself, after the writes.
     "MULTI; INCR $key; DBSIZE; EXEC",
+    "MULTI; SET $key 2; PING; EXEC",
+    "MULTI; SET $key 2; ECHO hello; EXEC",
+    "MULTI; SET $key 2; UNWATCH; EXEC",
+    "MULTI; SET $key 2; SELECT 0; EXEC",
+    "MULTI; SET $key 2; INCRBY $key invalid; EXEC",
     "WATCH $key; MULTI; SET $key 2; EXEC",
     r#"EVAL 'return redis.call("INCR", KEYS[1])' 1 $key"#,
-    // This script exceeds a limit after its write.
-    r#"EVAL 'redis.call("INCR", KEYS[1]) local t = {} t[1] = t return t' 1 $key"#,
+    "SCRIPT LOAD 'return redis.call(\"DECR\", KEYS[1])'; \
+     EVALSHA 2ecf00ca892b884bc48065e3204c372ae83535fb 1 $key",
+    ABORTED_SCRIPT,
 ];
+
+/// A script that exceeds a limit after its write, and so has nothing to commit.
+pub const ABORTED_SCRIPT: &str =
+    r#"EVAL 'redis.call("INCR", KEYS[1]) local t = {} t[1] = t return t' 1 $key"#;
 
 /// Writes that create a missing key.
 pub const CREATES: &[&str] = &["SETNX $key 2", "MSETNX $key 2", "SET $key 2 NX"];
@@ -99,8 +110,8 @@ pub const CONNECTION_CHANGES: &[ConnectionChange] = &[
 
 #[test]
 fn the_pipelines_contain_every_command_that_writes() {
-    // A round sends `FLUSHALL` by itself.
-    let writes = [UPDATES, CREATES, DELETES, BYSTANDERS, &[FLUSH_DATABASE, "FLUSHALL"]].concat();
+    // The tests send `FLUSHALL` apart from the other writes.
+    let writes = [UPDATES, CREATES, DELETES, &[FLUSH_DATABASE, "FLUSHALL"]].concat();
     let words: Vec<&str> = writes.iter().flat_map(|write| write.split([' ', ';'])).collect();
 
     for command in TABLE {

@@ -188,14 +188,14 @@ fn choose_keys(random: &mut Random) -> Vec<Key> {
     keys
 }
 
-fn new_key(name: String, database: u8, write: &'static str) -> Key {
+pub fn new_key(name: String, database: u8, write: &'static str) -> Key {
     let is_initially_missing = CREATES.contains(&write);
     Key { name, database, write, is_initially_missing, claims: Mutex::default() }
 }
 
 /// Sends groups of requests as one pipeline, again and again until none fails, as they may during
 /// an election. Returns the last reply of each group.
-fn query_until_served(connection: &mut RawConnection, groups: &[String]) -> Vec<String> {
+pub fn query_until_served(connection: &mut RawConnection, groups: &[String]) -> Vec<String> {
     poll("the node serves requests", || {
         connection.send(encode_pipeline(&groups.join("; ")));
 

@@ -10,6 +10,7 @@
 
 mod clients;
 mod commands;
+mod failed_commits;
 mod ledger;
 
 use kvstore::random::Random;
