@@ -3,8 +3,9 @@
 
 use kvstore::command::TABLE;
 
-/// What a key holds before its write, unless the write needs a missing key.
-pub const INITIAL_SET: &str = "SET $key 1 PXAT 4102444800000";
+/// What a key holds before its write, unless the write needs a missing key. The value has two
+/// different digits, so that the `REVERSE` which a reader of the tour adds can change it.
+pub const INITIAL_SET: &str = "SET $key 10 PXAT 4102444800000";
 
 /// Writes that change the value or the expiry of an existing key. The last reply tells the outcome.
 pub const UPDATES: &[&str] = &[
@@ -16,7 +17,7 @@ pub const UPDATES: &[&str] = &[
     "PSETEX $key 9000000 2",
     "GETSET $key 2",
     "GETDEL $key",
-    "DELIFEQ $key 1",
+    "DELIFEQ $key 10",
     "GETEX $key PERSIST",
     "EXPIRE $key 9000",
     "PEXPIRE $key 9000000",
