@@ -6,20 +6,26 @@
 //! and a few design rules. The other files here check the links of the manual, the excerpts in its
 //! tour, its glossary, the tables of calls, and the copy buttons of the book. `layering.rs` checks
 //! the imports between modules.
+//!
+//! A reader's note in the source can fail these tests, so a plain `cargo test` leaves them out. Run
+//! them with `cargo test --test conventions`.
 
 mod call_tables;
 mod glossary;
 mod links;
 #[path = "../mutants/mod.rs"]
 mod mutants;
+mod practical;
 mod real_raft;
 mod side_effects;
 #[path = "../common/skip.rs"]
 mod skip;
+#[allow(dead_code)]
 #[path = "../common/sources.rs"]
 mod sources;
 mod tour;
 mod transcripts;
+mod write_raft;
 
 use std::path::{Path, PathBuf};
 
@@ -28,9 +34,10 @@ use sources::{
     tracked_files,
 };
 
-/// Returns the README, the two maps and the pages of the manual.
+/// Returns the README, the two maps, the table of size limits and the pages of the manual.
 fn manual_pages() -> Vec<PathBuf> {
     let mut pages = vec![repository().join("README.md"), repository().join("tests/README.md")];
+    pages.push(repository().join("tests/size_limits.md"));
     pages.extend(find_files("src", &[".md"]));
     pages
 }

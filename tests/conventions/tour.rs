@@ -4,24 +4,28 @@
 //! order, and its readers would believe it. So each `rust` block of a page must follow a caption
 //! that names a file and a function, and its lines must occur in that function, one after the
 //! other. A line `// …` stands for any number of lines. Indentation and blank lines are ignored.
+//!
+//! In a chapter's task, a block needs no caption. It must then be part of the task's solution.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::function_body;
-use crate::sources::{find_files, is_identifier_char, is_test_file, read, relative_path};
+use crate::sources::{
+    find_files, is_identifier_char, is_test_file, read, relative_path, significant_lines,
+};
 
 const OMISSION: &str = "// …";
 
-/// The lessons that quote their single-file stores.
-const LESSONS: [&str; 7] = [
-    "src/book/first.md",
-    "src/book/second.md",
-    "src/book/merging.md",
-    "src/book/third.md",
-    "src/book/raft_log.md",
-    "src/book/raft_crash.md",
-    "src/book/raft_clients.md",
+/// The lessons that quote their single-file stores, each with the file that solves its task.
+const LESSONS: [(&str, &str); 7] = [
+    ("src/book/first.md", "src/book/patches/tasks/3-solution.patch"),
+    ("src/book/second.md", "src/book/patches/4-tombstones.patch"),
+    ("src/book/merging.md", "src/book/patches/tasks/5-solution.patch"),
+    ("src/book/third.md", "src/book/third.rs"),
+    ("src/book/raft_log.md", "src/book/third.rs"),
+    ("src/book/raft_crash.md", "src/book/third.rs"),
+    ("src/book/raft_clients.md", "src/book/patches/sessions.patch"),
 ];
 
 /// A `rust` block of the tour or of a lesson.
@@ -29,8 +33,8 @@ struct Excerpt {
     /// The page and the line at which the block begins.
     location: String,
     file: String,
-    /// The name of the function, without that of its type.
-    function: String,
+    /// The name of the function, without that of its type. `None` if the block has no caption.
+    function: Option<String>,
     code: String,
 }
 
@@ -38,29 +42,49 @@ impl Excerpt {
     /// Compares the excerpt with `source`, the text of its file. The error says what differs.
     fn check(&self, source: &str) -> Result<(), String> {
         let Excerpt { location, file, function, code } = self;
-        let Some(body) = function_body(source, function) else {
-            return Err(format!("{location}: {file} has no function `{function}`"));
+
+        let (origin, original) = match function {
+            Some(function) => {
+                let Some(body) = function_body(source, function) else {
+                    return Err(format!("{location}: {file} has no function `{function}`"));
+                };
+                (format!("`{function}` in {file}"), body.to_string())
+            }
+            None if file.ends_with(".patch") => (file.clone(), code_after_patch(source)),
+            None => (file.clone(), source.to_string()),
         };
 
-        let body_lines = significant_lines(body);
-        let mut remaining = body_lines.as_slice();
-        for passage in significant_lines(code).split(|line| *line == OMISSION) {
-            match skip_past(remaining, passage) {
-                Ok(after_passage) => remaining = after_passage,
-                Err(line) => {
-                    return Err(format!(
-                        "{location}: the excerpt differs from `{function}` in {file} at: {line}"
-                    ));
-                }
-            }
+        match find_mismatch(code, &original) {
+            Some(line) => Err(format!("{location}: the excerpt differs from {origin} at: {line}")),
+            None => Ok(()),
         }
-        Ok(())
     }
 }
 
-/// Returns the lines that are not blank, without their indentation.
-fn significant_lines(code: &str) -> Vec<&str> {
-    code.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+/// Returns the lines that a patch adds or keeps. The header of each hunk stays between them, so
+/// that an excerpt cannot join two hunks without marking the omission.
+fn code_after_patch(patch: &str) -> String {
+    let mut lines = Vec::new();
+    for line in patch.lines() {
+        if !line.starts_with('-') {
+            lines.push(line.strip_prefix('+').unwrap_or(line));
+        }
+    }
+    lines.join("\n")
+}
+
+/// Returns the first line at which `excerpt` differs from `source`, if there is one.
+pub fn find_mismatch<'e>(excerpt: &'e str, source: &str) -> Option<&'e str> {
+    let source_lines = significant_lines(source);
+
+    let mut remaining = source_lines.as_slice();
+    for passage in significant_lines(excerpt).split(|line| *line == OMISSION) {
+        match skip_past(remaining, passage) {
+            Ok(after_passage) => remaining = after_passage,
+            Err(line) => return Some(line),
+        }
+    }
+    None
 }
 
 /// Returns what follows the first occurrence of `passage` in `lines`. If there is none, the error
@@ -90,34 +114,42 @@ fn tour_pages() -> Vec<PathBuf> {
 fn all_excerpts() -> Vec<Excerpt> {
     let mut excerpts = Vec::new();
     for page in tour_pages() {
-        excerpts.extend(parse_excerpts(&relative_path(&page), &read(&page)));
+        excerpts.extend(parse_excerpts(&relative_path(&page), &read(&page), None));
     }
-    for lesson in LESSONS {
-        excerpts.extend(parse_excerpts(lesson, &read(lesson)));
+    for (lesson, solution) in LESSONS {
+        excerpts.extend(parse_excerpts(lesson, &read(lesson), Some(solution)));
     }
     excerpts
 }
 
-/// Returns the excerpts of one page. Panics if one has no caption.
-fn parse_excerpts(page_name: &str, text: &str) -> Vec<Excerpt> {
+/// Returns the excerpts of one page. `solution` is the file that solves its task, if it has one.
+/// Panics if an excerpt outside the task has no caption.
+fn parse_excerpts(page_name: &str, text: &str, solution: Option<&str>) -> Vec<Excerpt> {
     let lines: Vec<&str> = text.lines().collect();
 
     let mut excerpts = Vec::new();
+    let mut is_in_task = false;
     for (index, line) in lines.iter().enumerate() {
+        if line.starts_with("## ") {
+            is_in_task = line.starts_with("## Your turn");
+        }
         if !line.starts_with("```rust") {
             continue;
         }
 
         let location = format!("{page_name}:{}", index + 1);
-        let caption = lines[..index].iter().rfind(|line| !line.is_empty());
-        let Some((file, function)) = caption.and_then(|caption| parse_caption(caption)) else {
-            panic!("{location}: an excerpt must follow the line [`FILE`], in `FUNCTION`:");
+        let line_above = lines[..index].iter().rfind(|line| !line.is_empty());
+        let caption = line_above.and_then(|line| parse_caption(line));
+        let (file, function) = match (caption, solution) {
+            (Some((file, function)), _) => (file, Some(function.to_string())),
+            (None, Some(solution)) if is_in_task => (solution, None),
+            _ => panic!("{location}: an excerpt must follow the line [`FILE`], in `FUNCTION`:"),
         };
 
         let block: Vec<&str> =
             lines[index + 1..].iter().copied().take_while(|line| *line != "```").collect();
         let code = block.join("\n");
-        excerpts.push(Excerpt { location, file: file.into(), function: function.into(), code });
+        excerpts.push(Excerpt { location, file: file.into(), function, code });
     }
     excerpts
 }
@@ -151,7 +183,7 @@ fn check_example(function: &str, code: &str) -> Result<(), String> {
                   fn read() {\n    get();\n}\n";
     let page = format!("[`a.rs`], in `Node::{function}`:\n\n```rust\n{code}\n```\n");
 
-    parse_excerpts("page.md", &page)[0].check(source)
+    parse_excerpts("page.md", &page, None)[0].check(source)
 }
 
 #[test]
@@ -169,9 +201,9 @@ fn an_outdated_excerpt_is_reported_with_the_line_that_differs() {
         ("a line of another function", "store();\n// …\nget();", "get();"),
     ];
 
-    for (fault, code, line) in cases {
+    for (mistake, code, line) in cases {
         let expected = format!("page.md:3: the excerpt differs from `write` in a.rs at: {line}");
-        assert_eq!(check_example("write", code), Err(expected), "{fault}");
+        assert_eq!(check_example("write", code), Err(expected), "{mistake}");
     }
 }
 
@@ -179,6 +211,22 @@ fn an_outdated_excerpt_is_reported_with_the_line_that_differs() {
 fn an_excerpt_of_a_renamed_function_is_reported() {
     let expected = "page.md:3: a.rs has no function `put`";
     assert_eq!(check_example("put", "lock();"), Err(expected.into()));
+}
+
+#[test]
+fn a_solution_must_show_the_code_that_its_patch_leaves() {
+    let patch = "@@ -1,2 +1,2 @@\n lock();\n-forget();\n+append();\n@@ -8,0 +9 @@\n+store();\n";
+    let cases = [
+        ("lock();\nappend();\n// …\nstore();", true),
+        ("lock();\nforget();", false),
+        ("append();\nstore();", false),
+    ];
+
+    for (code, is_true) in cases {
+        let page = format!("## Your turn: save\n\n```rust\n{code}\n```\n");
+        let excerpts = parse_excerpts("page.md", &page, Some("a.patch"));
+        assert_eq!(excerpts[0].check(patch).is_ok(), is_true, "{code}");
+    }
 }
 
 /// The text also names functions that no excerpt shows, as in the table of where to make a change.
