@@ -9,6 +9,7 @@
 //! - The patches that make `third.rs` practical work, and match their chapters: `practical/`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
 //! - The single-file stores explain a beginner's slips: `slips.rs`.
+//! - Each task fails at its starting point, and passes with its solution: `tasks.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
 //!
 //! These tests apply the lessons' patches through `patches.rs`.
@@ -24,6 +25,7 @@ mod patches;
 pub mod practical;
 mod recovery;
 mod slips;
+mod tasks;
 mod write_raft;
 
 use std::ffi::OsStr;
