@@ -143,7 +143,7 @@ impl Room {
             self.start_server(terminal, command, expected);
         } else if expected.iter().any(|line| line.starts_with("> ")) {
             self.type_at_prompt(command, expected);
-        } else if command.starts_with("rustc ") {
+        } else if command.contains("rustc ") {
             let _turn = COMPILER.lock().unwrap_or_else(PoisonError::into_inner);
             self.run_to_completion(command, expected);
         } else {
