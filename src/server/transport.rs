@@ -9,6 +9,7 @@
 //! nonblocking reads. This only affects speed, so skip it on a first reading.
 
 use std::io::{self, ErrorKind, Read, Write};
+use std::mem;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread;
@@ -243,9 +244,11 @@ impl ReadBuffer {
         self.bytes.capacity()
     }
 
-    /// Gives up the buffer's allocation.
-    pub(super) fn into_bytes(self) -> Vec<u8> {
-        self.bytes
+    /// Moves the unread bytes to an allocation of their own size, and returns the old allocation.
+    pub(super) fn shrink_to_unread(&mut self) -> Vec<u8> {
+        let bytes = self.unread().to_vec();
+        let shrunk = ReadBuffer { start: 0, end: bytes.len(), bytes, was_filled: false };
+        mem::replace(self, shrunk).bytes
     }
 
     /// Discards the first `len` unread bytes. Panics if there are fewer.

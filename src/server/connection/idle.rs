@@ -4,10 +4,13 @@
 //! 100 kB. If they kept their buffers, the pool would take 50 MB while doing nothing. But a busy
 //! connection should keep them, because growing them again takes time. So a connection with large
 //! buffers waits for its next request in two steps, and frees them after the first.
+//!
+//! A connection that is blocked in `WAIT` or a long poll frees its buffers after the same time. It
+//! keeps only the requests that it has yet to answer.
 
 use std::io::{self, ErrorKind};
 use std::mem;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Connection;
 use crate::base::platform::free_with_pages;
@@ -43,9 +46,22 @@ impl Connection<'_> {
         self.read_within(timeout.map(|timeout| timeout - BUFFER_TIMEOUT))
     }
 
+    /// Frees large buffers, if the current request has been blocked for long enough.
+    pub(super) fn free_buffers_while_blocked(&mut self, blocked_since: Instant) {
+        // The read buffer doubles to make room for a read, so shrinking it further would not last.
+        let needed_bytes = 2 * self.input.unread().len();
+        let buffer_bytes = self.input.capacity() + self.output.capacity();
+        let are_large = buffer_bytes > needed_bytes + IDLE_BUFFER_BYTES_MAX;
+
+        if are_large && self.output.is_empty() && blocked_since.elapsed() >= BUFFER_TIMEOUT {
+            self.free_buffers();
+        }
+    }
+
+    /// Keeps the unread input. The write buffer must be empty.
     #[cold]
     fn free_buffers(&mut self) {
-        free_with_pages(mem::take(&mut self.input).into_bytes());
+        free_with_pages(self.input.shrink_to_unread());
         free_with_pages(mem::take(&mut self.output));
 
         // A parser keeps the position of each argument of its last request.

@@ -106,6 +106,7 @@ impl Connection<'_> {
             let remaining = timeout.saturating_sub(started_at.elapsed());
             let step = remaining.min(WAIT_CHECK_INTERVAL);
             acked = node.wait_for_peers(&mut self.session.state, peers, step);
+            self.free_buffers_while_blocked(started_at);
 
             // The client may be gone, or it may only have shut down its sending side and still be
             // waiting for the reply. The two look the same, so keep waiting, but only briefly.
@@ -164,6 +165,7 @@ impl Connection<'_> {
             if has_changed {
                 break;
             }
+            self.free_buffers_while_blocked(started_at);
         }
 
         self.long_poll = Some(LongPoll { started_at, _change: change });

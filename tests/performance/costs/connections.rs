@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    RawConnection, Server, encode_pipeline, have_open_files, measure_with_retries, median, require,
-    resident_bytes, signal, skip, test_cases, wait_until,
+    RawConnection, Server, encode_pipeline, have_open_files, http, measure_with_retries, median,
+    require, resident_bytes, signal, skip, test_cases, wait_until,
 };
 
 /// For the files and sockets of this process, apart from the connections that a test counts.
@@ -15,6 +15,8 @@ const SPARE_DESCRIPTORS: usize = 200;
 
 /// The memory of an idle connection. Without optimization, a thread uses more of its stack.
 const BYTES_PER_CONNECTION_MAX: u64 = if cfg!(debug_assertions) { 48 } else { 24 } * 1024;
+
+const LARGE_VALUE: &[u8] = &[b'v'; 100_000];
 
 test_cases! {
     a_thousand_idle_connections_are_held_while_others_are_served => check_idle_connections(1_000);
@@ -59,29 +61,63 @@ test_cases! {
         check_buffers_are_freed(|connection, value| connection.expect_value("page", value));
 }
 
-/// In an application's pool, each connection has to `carry` a large value sooner or later.
+#[test]
+fn a_connection_that_is_blocked_in_wait_frees_its_buffers() {
+    use_pool_and_wait(|connection, value| {
+        connection.set("page", value);
+        connection.expect_value("page", value);
+
+        // The server has no peer, so this blocks forever, and the `PING` stays in the read buffer.
+        connection.send(encode_pipeline("WAIT 1 0; PING"));
+    });
+}
+
+#[test]
+fn a_long_poll_frees_its_buffers_and_keeps_its_request() {
+    let (server, mut pool) = use_pool_and_wait(|connection, value| {
+        http::send_request(connection, "PUT", "/keys/page", &[], value);
+        assert_eq!(http::send_request(connection, "GET", "/keys/page", &[], b"").body, value);
+
+        let headers = "Host: localhost\r\nIf-None-Match: \"0\"\r\nPrefer: wait=999";
+        connection.send(format!("GET /keys/news HTTP/1.1\r\n{headers}\r\n\r\n"));
+    });
+
+    server.connect().set("news", "rain");
+
+    for connection in &mut pool {
+        assert_eq!(http::read_response(connection, "GET").summary(), "200 rain");
+    }
+}
+
 fn check_buffers_are_freed(carry: fn(&mut RawConnection, &[u8])) {
+    let (_server, mut pool) = use_pool_and_wait(carry);
+
+    for connection in &mut pool {
+        connection.expect_value("page", LARGE_VALUE);
+    }
+}
+
+/// In an application's pool, each connection has to `carry` a large value sooner or later. Returns
+/// the server and the pool, once the server has freed the buffers that this took.
+fn use_pool_and_wait(carry: fn(&mut RawConnection, &[u8])) -> (Server, Vec<RawConnection>) {
     const POOL_SIZE: u64 = 100;
     // A freed buffer leaves the two pages that it shares with its neighbours.
     const SHARED_PAGES_BYTES: u64 = 16 * 1024;
 
     let server = Server::start(&[]);
-    let value = vec![b'v'; 100_000];
     let mut first = server.connect();
-    first.set("page", &value);
-    first.expect_value("page", &value);
+    first.set("page", LARGE_VALUE);
+    first.expect_value("page", LARGE_VALUE);
     let bytes_before = resident_bytes(server.pid());
 
     let mut pool: Vec<RawConnection> = (0..POOL_SIZE).map(|_| server.connect()).collect();
     for connection in &mut pool {
-        carry(connection, &value);
+        carry(connection, LARGE_VALUE);
     }
 
     let bytes_max = bytes_before + POOL_SIZE * (BYTES_PER_CONNECTION_MAX + SHARED_PAGES_BYTES);
     wait_until("the buffers are freed", || resident_bytes(server.pid()) < bytes_max);
-    for connection in &mut pool {
-        connection.expect_value("page", &value);
-    }
+    (server, pool)
 }
 
 /// Checks that a server keeps `count` idle connections open, that each needs little memory, and
