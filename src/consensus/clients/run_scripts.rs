@@ -23,7 +23,9 @@ use std::time::{Duration, Instant};
 use super::forward_script::{EncodedReply, ScriptCall, ScriptOutcome};
 use crate::base::error::{Error, Result};
 use crate::base::types::Term;
-use crate::command::operation::{Expiry, Mutation, OpResult, Operation, ResultKind};
+use crate::command::operation::{
+    Action, Expiry, ExpiryCondition, Mutation, OpResult, Operation, ResultKind,
+};
 use crate::config::VALUE_BYTES_MAX;
 use crate::consensus::driver::Driver;
 use crate::consensus::state_machine::evaluate::Proposed;
@@ -55,6 +57,8 @@ pub(crate) struct ScriptWrite {
     /// `None` if the script has deleted the key.
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) expiry_ms: Option<u64>,
+    /// Whether the script has changed nothing but the expiry.
+    pub(crate) keeps_value: bool,
 }
 
 impl ScriptWrite {
@@ -65,6 +69,21 @@ impl ScriptWrite {
             (Some(value), Some(ms)) => Operation::set(&self.key, value, Expiry::At(ms as i64)),
         };
         Mutation::Key(operation)
+    }
+
+    /// Returns the mutation by which `--max-memory` judges this write.
+    ///
+    /// A script that extends a lock stores the lock's value again, but adds no data. It is charged
+    /// like a plain `PEXPIRE`, or a full node would make the lock's owner lose it.
+    pub(crate) fn to_charged_mutation(&self) -> Mutation<'_> {
+        if !self.keeps_value {
+            return self.to_mutation();
+        }
+
+        let expiry = self.expiry_ms.map_or(Expiry::Never, |ms| Expiry::At(ms as i64));
+        let action =
+            Action::SetExpiry { expiry, only: ExpiryCondition::Always, answer: ResultKind::Flag };
+        Mutation::Key(Operation { key: &self.key, action })
     }
 }
 

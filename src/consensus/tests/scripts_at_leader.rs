@@ -340,6 +340,7 @@ fn a_script_is_declined_if_its_reply_or_its_writes_are_too_large_to_deliver() {
         key: key.to_vec(),
         value: Some(vec![0; value_bytes]),
         expiry_ms: None,
+        keeps_value: false,
     };
 
     for (value_bytes, reply_bytes) in [(1, VALUE_BYTES_MAX + 1), (VALUE_BYTES_MAX, 1)] {
@@ -462,6 +463,19 @@ fn a_script_whose_writes_exceed_the_leaders_memory_is_declined() {
 
     assert_eq!(reply.results, [OpResult::Null]);
     assert_eq!(scene.commit_and_read_key(), None);
+}
+
+#[test]
+fn a_full_leader_appends_a_script_that_only_changes_an_expiry() {
+    let scene = Scene::start();
+    let more_than_half = MEMORY_BYTES_MAX * 6 / 10;
+    scene.forward(&[script(&format!("redis.call('SETRANGE', 'k', {more_than_half}, 'x')"))]);
+    let value = scene.commit_and_read_key();
+
+    let reply = scene.forward(&[script("return redis.call('EXPIRE', 'k', 900)")]);
+
+    assert_eq!(reply.results, [appended(":1")]);
+    assert_eq!(scene.commit_and_read_key(), value);
 }
 
 /// A follower of version 0.10 runs a script again if its reply is the server's promise.

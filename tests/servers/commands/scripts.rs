@@ -152,6 +152,47 @@ fn evaluating_a_loaded_script_keeps_it_loaded() {
 }
 
 #[test]
+fn a_full_node_accepts_the_scripts_that_add_no_data() {
+    check_scripts_on_full_node(&Server::start(&["--max-memory=1MiB"]));
+}
+
+#[test]
+fn a_full_raft_node_accepts_the_scripts_that_add_no_data() {
+    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+    let options = ["--max-memory=1MiB", &timeout, "--request-timeout=60"];
+    let cluster = RaftCluster::start_together(2, &options);
+
+    for node in &cluster.nodes {
+        check_scripts_on_full_node(node);
+    }
+}
+
+fn check_scripts_on_full_node(server: &Server) {
+    const CASES: [(&str, &str); 7] = [
+        ("return redis.call('PEXPIRE', 'key', 900000)", ":1"),
+        ("return redis.call('PERSIST', 'key')", ":1"),
+        ("return #redis.call('GETEX', 'key', 'EX', 900)", ":600000"),
+        ("return redis.call('DEL', 'other') + redis.call('EXPIREAT', 'key', 9000000000)", ":2"),
+        ("redis.call('APPEND', 'key', 'x') redis.call('EXPIRE', 'key', 900)", "-OOM …"),
+        ("redis.call('EXPIRE', 'key', 900) redis.call('APPEND', 'key', 'x')", "-OOM …"),
+        ("redis.call('SET', 'copy', redis.call('GETEX', 'key', 'PERSIST'))", "-OOM …"),
+    ];
+
+    // There is no room for a second value of this size.
+    let value = vec![b'v'; 600_000];
+    let mut connection = server.connect();
+    connection.check("FLUSHALL; SET other 1 -> +OK; +OK");
+    connection.set("key", &value);
+
+    for (script, expected) in CASES {
+        assert_like(eval(&mut connection, script, &[]), expected);
+    }
+
+    connection.expect_value("key", &value);
+    connection.check("EXPIRETIME key; DBSIZE -> :9000000000; :1");
+}
+
+#[test]
 fn a_script_uses_the_database_of_its_client_until_it_selects_another() {
     let (_server, mut connection) = start_and_connect(&[]);
     connection.check("SELECT 3 -> +OK");

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::common::{
-    PHPREDIS_PROBE, Server, client_script, clients_folder, external_tests, have, have_client,
-    have_library, have_module, listen, node_js, python, require, run, run_client_program,
-    run_client_program_with, run_with_libraries, skip, start_in_memory, with_timeout,
+    PHPREDIS_PROBE, RaftCluster, Server, WAIT_TIMEOUT, client_script, clients_folder, expect_ok,
+    external_tests, have, have_client, have_library, have_module, listen, node_js, python, require,
+    run, run_client_program, run_client_program_with, run_with_libraries, skip, start_in_memory,
+    with_timeout,
 };
 
 // Commands that succeed only if their library is installed.
@@ -107,6 +108,23 @@ fn a_refused_transaction_is_an_error_and_stores_nothing() {
         // phpredis does not read the reply to `EXEC` if it is an error.
         assert!(printed.contains("memory") || name == "phpredis", "{name}: {printed}");
         assert_eq!(full.connect().query("GET key"), "nil", "{name}");
+    }
+}
+
+/// redis-py extends and releases a lock with scripts.
+#[test]
+#[ignore = "drives a program that a base system lacks"]
+fn redis_py_extends_a_lock_on_a_full_node() {
+    const LIMIT: &str = "--max-memory=8KiB";
+
+    require!(have_module("redis"));
+    let single = Server::start(&[LIMIT]);
+    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+    let cluster = RaftCluster::start_together(2, &[LIMIT, &timeout, "--request-timeout=60"]);
+
+    for port in [single.port, cluster[cluster.leader()].port, cluster[cluster.follower()].port] {
+        let script = client_script("full_node_lock.py");
+        expect_ok(with_timeout(python()).arg(script).arg(port.to_string()));
     }
 }
 
