@@ -12,6 +12,7 @@ use super::common::sources::{KeySource, KeySources};
 use crate::base::error::{Error, Result};
 use crate::base::glob::PATTERN_BYTES_MAX;
 use crate::base::numbers::format_count;
+use crate::client::failure::with_timeout_advice;
 use crate::client::session::is_outcome_unknown;
 use crate::client::{Client, Response, should_try_next_server, with_hint};
 use crate::tools::common::missing_keys::MissingKeys;
@@ -37,7 +38,7 @@ pub fn run(client: Client, prefix: &[u8]) -> Result<u64> {
             }
             format!("missed {}", gaps.join("; and "))
         }
-        Err(error) => format!("could not finish: {error}"),
+        Err(error) => format!("could not finish: {}", with_timeout_advice(error)),
     };
     Err(Error::Fatal(format!("deleted {}, but {problem}", format_count(deletion.deleted, "key"))))
 }

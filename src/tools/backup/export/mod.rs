@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 use crate::base::error::{Error, Result};
 use crate::base::numbers::format_count;
 use crate::client::Client;
+use crate::client::failure::with_timeout_advice;
 use crate::config::options::ExportOptions;
 use crate::tools::backup::{BackupWriter, PROGRESS_SUFFIX, SUMMARY_PREFIX, SUMMARY_SUFFIX};
 use crate::tools::common::missing_keys::MissingKeys;
@@ -73,8 +74,9 @@ pub fn run(options: &ExportOptions) -> Result<()> {
 
     let target = &options.target;
     let addresses = vec![target.address()];
-    let client = Client::connect_any(addresses, target.password()?, target.silence_timeout())?;
-    let mut sources = KeySources::find(client).map_err(|error| incomplete_error(&error, ""))?;
+    let client = Client::connect_any(addresses, target.password()?, target.silence_timeout())
+        .map_err(with_timeout_advice)?;
+    let mut sources = KeySources::find(client).map_err(|error| incomplete_error(error, ""))?;
 
     match export(&mut sources, options) {
         Ok(missing) if missing.is_empty() => Ok(()),
@@ -87,9 +89,9 @@ pub fn run(options: &ExportOptions) -> Result<()> {
             let is_raft_mode = sources.servers.iter().any(|server| server.is_raft_mode);
             if is_refused && is_raft_mode && !options.stale {
                 let advice = "; try again, or export this node's local copy with --stale";
-                return Err(incomplete_error(&error, advice));
+                return Err(incomplete_error(error, advice));
             }
-            Err(incomplete_error(&error, ""))
+            Err(incomplete_error(error, ""))
         }
     }
 }
@@ -283,7 +285,8 @@ impl Exporter {
     }
 }
 
-fn incomplete_error(cause: &Error, advice: &str) -> Error {
+fn incomplete_error(cause: Error, advice: &str) -> Error {
+    let cause = with_timeout_advice(cause);
     Error::Fatal(format!("the export is incomplete: {cause}{advice}"))
 }
 
