@@ -5,6 +5,17 @@
 //! use the space that A's values leave, so the process now takes 400 MiB, and more with each
 //! further connection. So the program makes all threads share one arena.
 //!
+//! # The price
+//!
+//! The arena has one lock, which most allocations above 1 KiB need. On two processors, that lock
+//! does not limit the rate of writes. It has not been measured on more.
+//!
+//! Freeing many values at once is slower. With glibc 2.36, a `FLUSHALL` of 1 GiB in values of 0.2
+//! to 4 kB takes about five times as much processor time as with `MALLOC_ARENA_MAX=16`.
+//!
+//! Even with one arena, glibc caches a few freed blocks of each size up to 1 KiB for each thread,
+//! and `mallopt` cannot turn that off. An idle connection can thus keep up to about 235 KiB.
+//!
 //! # What is left out
 //!
 //! The program does not call `malloc_trim` to return free memory after deletes. That call holds the
@@ -18,7 +29,8 @@ use kvstore::platform;
 /// Lets each thread reuse the memory that the others free, unless the operator has chosen a number
 /// of arenas. Call this before a second thread starts.
 pub fn configure_allocator() {
-    if env::var_os("MALLOC_ARENA_MAX").is_none() {
+    // glibc ignores an empty value, so that is no choice either.
+    if env::var_os("MALLOC_ARENA_MAX").is_none_or(|value| value.is_empty()) {
         platform::use_one_arena();
     }
 }

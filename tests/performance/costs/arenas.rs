@@ -15,6 +15,10 @@ fn a_server_has_one_arena_unless_the_operator_asks_for_more() {
     assert_eq!(count_extra_arenas(command), 0);
 
     let mut command = kvstore("server 0");
+    command.env("MALLOC_ARENA_MAX", "");
+    assert_eq!(count_extra_arenas(command), 0);
+
+    let mut command = kvstore("server 0");
     command.env("MALLOC_ARENA_MAX", "2");
     assert_eq!(count_extra_arenas(command), 1);
 }
