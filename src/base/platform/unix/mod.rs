@@ -13,7 +13,8 @@ pub(super) mod terminal;
 use std::ffi::c_int;
 use std::io;
 
-// A wrong constant would compile, and then send the wrong signal or set the wrong option.
+// A wrong constant would compile, and then send the wrong signal or set the wrong option. On x32
+// and 32-bit RISC-V, `time_t` is wider than `long`, so the system would write beyond a `TimeSpec`.
 #[cfg(any(
     target_os = "solaris",
     target_os = "illumos",
@@ -22,8 +23,10 @@ use std::io;
     target_arch = "mips",
     target_arch = "mips64",
     target_arch = "sparc64",
+    target_arch = "riscv32",
+    all(target_arch = "x86_64", target_pointer_width = "32"),
 ))]
-compile_error!("this system's C constants differ from those in src/base/platform/unix/");
+compile_error!("this system's C constants or types differ from those in src/base/platform/unix/");
 
 /// Whether constants have Linux's values. Otherwise they have those of macOS and the BSDs.
 const IS_LINUX: bool = cfg!(any(target_os = "linux", target_os = "android"));

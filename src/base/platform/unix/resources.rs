@@ -54,8 +54,9 @@ pub fn thread_processor_time() -> Option<Duration> {
     Some(Duration::new(time.seconds.try_into().ok()?, time.nanoseconds.try_into().ok()?))
 }
 
-/// Frees `buffer`, and returns its pages to the operating system. After a plain `drop`, the
-/// allocator may keep them resident for later allocations.
+/// Frees `buffer`, and offers its pages to the operating system. After a plain `drop`, the
+/// allocator may keep them resident for later allocations. Linux takes the pages at once. For macOS
+/// and the BSDs, this is only a hint, so the pages may stay resident there.
 pub fn free_with_pages(mut buffer: Vec<u8>) {
     // The partial pages at both ends are shared with other allocations, so leave them out.
     let page_bytes = getpagesize() as usize;
