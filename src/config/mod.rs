@@ -419,6 +419,7 @@ pub struct Limits {
 
     /// How many bytes may wait in the buffer of the write-ahead log, for example during a request
     /// with a million writes. Beyond this, the connection commits the log before it continues.
+    /// A node with a small [`Configuration::memory_bytes_max`] commits sooner.
     pub log_buffer_bytes_max: u64,
 
     /// How long a starting node waits for its seeds (the `--peer` addresses) before it serves

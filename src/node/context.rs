@@ -12,6 +12,14 @@ use super::commit_dependencies::{CommitDependencies, WriteSource};
 use super::connection_state::Activity;
 use crate::base::error::Result;
 use crate::base::types::LogPosition;
+use crate::config::Configuration;
+
+/// The log's buffer may take `--max-memory` divided by this. The share is small, because the log
+/// fills a second buffer while it writes the first.
+const LOG_BUFFER_DIVISOR: u64 = 32;
+
+/// No memory limit makes the buffer smaller than this, because each full buffer can cost an fsync.
+const LOG_BUFFER_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
 /// What a replication mode needs from outside in order to execute one request.
 pub(crate) struct Context<'a> {
@@ -42,9 +50,10 @@ impl Context<'_> {
         self.dependencies.depend_on(position);
         self.mark_written(source);
 
-        // One request, such as `FLUSHALL`, can append millions of records before its commit.
+        // One request, such as `FLUSHALL`, can append millions of records before its commit. And
+        // in a pipeline of short `APPEND`s, each appends a whole value.
         if let Some(log) = self.node.log()
-            && log.unwritten_bytes(position) > self.node.configuration.limits.log_buffer_bytes_max
+            && log.unwritten_bytes(position) > log_buffer_budget(&self.node.configuration)
         {
             // If this fails, the batch's own commit fails too, and reports the error.
             let _ = log.persist(position);
@@ -83,5 +92,35 @@ impl Context<'_> {
             self.dependencies.depend_on_fsync(self.node.store.position(shard));
         }
         Ok(())
+    }
+}
+
+/// Returns how many bytes may wait in the buffer of the write-ahead log.
+#[inline]
+fn log_buffer_budget(configuration: &Configuration) -> u64 {
+    let bytes_max = configuration.limits.log_buffer_bytes_max;
+    let has_memory_limit = configuration.memory_bytes_max > 0;
+    if !has_memory_limit {
+        return bytes_max;
+    }
+
+    let share = configuration.memory_bytes_max / LOG_BUFFER_DIVISOR;
+    share.max(LOG_BUFFER_BYTES_MIN).min(bytes_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_memory_limit_shrinks_the_log_buffer() {
+        const MIB: u64 = 1024 * 1024;
+
+        for (limit_mib, budget_mib) in [(0, 64), (1, 8), (256, 8), (1_024, 32), (100_000, 64)] {
+            let configuration =
+                Configuration { memory_bytes_max: limit_mib * MIB, ..Configuration::default() };
+
+            assert_eq!(log_buffer_budget(&configuration), budget_mib * MIB);
+        }
     }
 }

@@ -101,6 +101,12 @@ impl Replica {
         Some(index)
     }
 
+    /// Returns the budget of the log in memory.
+    #[inline]
+    pub(crate) fn retained_log_bytes(&self) -> usize {
+        self.retained_log_bytes
+    }
+
     /// Replaces [`RETAINED_LOG_BYTES`] as the budget of the log in memory.
     pub(crate) fn set_retained_log_bytes(&mut self, bytes: usize) {
         self.retained_log_bytes = bytes;

@@ -265,7 +265,7 @@ fn encode_proposal(request: &AtomicRequest) -> Vec<u8> {
 #[test]
 fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_them() {
     let mut leader = Leader::new();
-    let value = vec![0; UNAPPLIED_BYTES_MAX];
+    let value = vec![0; leader.store_replica.raft.retained_log_bytes()];
     leader.execute(&[Mutation::Key(Operation::put(b"large", &value))]);
     leader.execute(&[Mutation::Key(Operation::put(b"small", b"1"))]);
     leader.commit();
