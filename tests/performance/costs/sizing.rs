@@ -1,8 +1,9 @@
 //! Real servers stay within the rule of "Sizing a machine" in `src/book/manual/limits.md`.
 //!
-//! Each test fills a cluster until it refuses writes, and deletes a tenth of the keys. Connections
+//! Most tests fill a cluster until it refuses writes, and delete a tenth of the keys. Connections
 //! then take turns to rewrite the rest with values of other lengths, which is hard on an allocator.
-//! At the end, no node may ever have had more resident memory than the rule allows.
+//! At the end, no node may ever have had more resident memory than the rule allows. The other
+//! tests check two short peaks: a burst of writes, and a restart.
 //!
 //! Without optimization, these tests take minutes, so run them with `--profile checks`. Add
 //! `-- --nocapture` to see the figures.
@@ -12,9 +13,10 @@ use std::ops::Range;
 use kvstore::client::encode_request;
 use kvstore::random::Random;
 
+use crate::common::disk::sum_file_sizes;
 use crate::common::{
     MIB, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, lock_measurements, peak_resident_bytes,
-    start_linked, test_cases, wait_for_reply,
+    start_linked, test_cases, wait_for_reply, wait_until,
 };
 
 /// About how many bytes a connection sends before it reads the replies.
@@ -22,6 +24,10 @@ const PIPELINE_BYTES: usize = 64 * 1024;
 
 /// What a request has besides its value, roughly.
 const REQUEST_OVERHEAD_BYTES: usize = 40;
+
+/// The rule's rows for the program and for each key.
+const PROGRAM_BYTES: usize = 32 * MIB;
+const BYTES_PER_KEY: usize = 64;
 
 /// The data of one test.
 struct Workload {
@@ -36,6 +42,7 @@ const TINY: Workload = Workload { memory_mib: 16, value_bytes: 1..16, connection
 const ORDINARY: Workload = Workload { memory_mib: 48, value_bytes: 200..4_000, connections: 6 };
 const LARGE: Workload =
     Workload { memory_mib: 48, value_bytes: 100_000..1_000_000, connections: 6 };
+const BURST: Workload = Workload { memory_mib: 16, value_bytes: 90_000..100_000, connections: 1 };
 
 test_cases! {
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
@@ -51,6 +58,20 @@ test_cases! {
     ordinary_values_fit_in_raft_mode => check_raft_mode(&ORDINARY);
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
     large_values_fit_in_raft_mode => check_raft_mode(&LARGE);
+
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_burst_fits_in_eventual_mode => check_burst_in_eventual_mode();
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_burst_fits_in_raft_mode => check_burst_in_raft_mode();
+
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_restart_fits_after_small_values_have_expired => check_restart(64, Removal::Expiry);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_restart_fits_after_large_values_have_expired => check_restart(50_000, Removal::Expiry);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_restart_fits_after_small_values_were_deleted => check_restart(64, Removal::Delete);
+    #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+    a_restart_fits_after_large_values_were_deleted => check_restart(50_000, Removal::Delete);
 }
 
 fn check_eventual_mode(workload: &Workload) {
@@ -66,15 +87,103 @@ fn check_eventual_mode(workload: &Workload) {
 
 fn check_raft_mode(workload: &Workload) {
     let _alone = lock_measurements();
-    // An election would fail some writes, and a busy machine can cause one.
-    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
-    let limit = workload.memory_option();
-    let cluster = RaftCluster::start_together(2, &[&limit, &timeout, "--request-timeout=60"]);
+    let cluster = workload.start_raft_cluster();
 
     let keys = workload.run(&cluster[cluster.leader()]);
 
-    let log_bytes = workload.memory_mib.clamp(32, 256) * MIB;
+    let log_bytes = workload.raft_log_bytes();
     assert_within_rule(&cluster.nodes, keys, workload.allowed_bytes(keys, log_bytes));
+}
+
+fn check_burst_in_eventual_mode() {
+    let _alone = lock_measurements();
+    let node = Node::disk().with(&[&BURST.memory_option()]).start();
+    let keys = BURST.run(&node);
+
+    send_burst(&node, "APPEND 0 x");
+
+    let log_bytes = 0;
+    assert_within_rule(&[node], keys, BURST.allowed_bytes(keys, log_bytes));
+}
+
+fn check_burst_in_raft_mode() {
+    let _alone = lock_measurements();
+    let cluster = BURST.start_raft_cluster();
+    let keys = BURST.run(&cluster[cluster.leader()]);
+
+    for node in &cluster.nodes {
+        send_burst(node, "EXPIRE 0 3600");
+    }
+
+    assert_within_rule(&cluster.nodes, keys, BURST.allowed_bytes(keys, BURST.raft_log_bytes()));
+}
+
+/// Sends a long pipeline of a `request` that is short, but makes the node log a whole value.
+fn send_burst(node: &Node, request: &str) {
+    const BURST_LEN: usize = 2_000;
+
+    for reply in node.connect().pipeline(&vec![request; BURST_LEN].join("; ")) {
+        assert!(reply.starts_with(':'), "{reply}");
+    }
+}
+
+/// How a key leaves the store. Either way, a restart finds it in the log.
+#[derive(Clone, Copy)]
+enum Removal {
+    Expiry,
+    Delete,
+}
+
+/// Restarts a node at the worst moment: it is nearly full, and keys that have come and gone have
+/// taken its files to almost twice its data, at which size a snapshot would be due.
+fn check_restart(value_bytes: usize, removal: Removal) {
+    let _alone = lock_measurements();
+    let workload =
+        Workload { memory_mib: 64, value_bytes: value_bytes..value_bytes + 1, connections: 1 };
+    let mut node = Node::disk().with(&[&workload.memory_option()]).start();
+    let mut connection = node.connect();
+
+    let full_keys = workload.fill(&mut connection, &mut Random(1));
+    let live_keys = full_keys - count_deleted(full_keys);
+    for pipeline in workload.split_into_pipelines(live_keys..full_keys) {
+        delete_keys(&mut connection, pipeline);
+    }
+
+    // A tenth of the data is gone, so no snapshot is due below 1.8 times the limit.
+    let limit_bytes = workload.memory_mib * MIB;
+    let target_bytes = limit_bytes as u64 * 178 / 100;
+    let value = "v".repeat(value_bytes);
+    for pipeline in workload.split_into_pipelines(full_keys..usize::MAX) {
+        write_and_remove(&mut connection, pipeline, &value, removal);
+        assert_eq!(sum_file_sizes(&node.directory(), ".snapshot"), 0, "the worst moment is over");
+        if sum_file_sizes(&node.directory(), ".log") > target_bytes {
+            break;
+        }
+    }
+
+    node.restart();
+
+    let data_and_keys = limit_bytes * 5 / 4 + BYTES_PER_KEY * full_keys;
+    assert_within_rule(&[node], full_keys, PROGRAM_BYTES + 2 * data_and_keys);
+}
+
+fn write_and_remove(
+    connection: &mut RawConnection,
+    keys: Range<usize>,
+    value: &str,
+    removal: Removal,
+) {
+    let mut requests = Vec::new();
+    for key in keys {
+        requests.push(match removal {
+            Removal::Expiry => format!("SET {key} {value} PX 1"),
+            Removal::Delete => format!("SET {key} {value}; DEL {key}"),
+        });
+    }
+
+    // Until the expired values are removed, they may leave no room for further ones.
+    let pipeline = requests.join("; ");
+    wait_until("the node has room", || connection.pipeline(&pipeline)[0] == "+OK");
 }
 
 /// Waits until each node has the data, and checks the most memory that it has used.
@@ -99,17 +208,26 @@ impl Workload {
         format!("--max-memory={}MiB", self.memory_mib)
     }
 
+    fn start_raft_cluster(&self) -> RaftCluster {
+        // An election would fail some writes, and a busy machine can cause one.
+        let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+        RaftCluster::start_together(2, &[&self.memory_option(), &timeout, "--request-timeout=60"])
+    }
+
+    fn raft_log_bytes(&self) -> usize {
+        self.memory_mib.clamp(32, 256) * MIB
+    }
+
     /// The manual's rule. The deleted keys still count as keys, which covers their tombstones.
     fn allowed_bytes(&self, keys: usize, log_bytes: usize) -> usize {
-        let program = 32 * MIB;
         let data = self.memory_mib * MIB * 5 / 4;
-        let key_overhead = 64 * keys;
+        let key_overhead = BYTES_PER_KEY * keys;
         let open_connections = 20 * 1024 * self.connections;
         // The connections take turns, but each counts as busy for a second after its turn.
         let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * self.connections;
         let peer = 10 * MIB;
 
-        program + data + key_overhead + open_connections + busy_connections + peer + log_bytes
+        PROGRAM_BYTES + data + key_overhead + open_connections + busy_connections + peer + log_bytes
     }
 
     /// Fills the node, deletes some keys and rewrites the others. Returns how many keys it had when
