@@ -163,12 +163,16 @@ impl ScriptRunner<'_> {
     fn append(&self, transaction: &AtomicRequest, term: Term) -> Option<Proposed> {
         self.driver.with_store_replica(|store_replica| {
             let is_same_term = store_replica.raft.term() == term;
-            if !is_same_term || !store_replica.can_accept_proposals() {
+            if !is_same_term || !store_replica.can_accept_forwarded(self.from.id()) {
                 return None;
             }
 
-            let proposed =
-                store_replica.add_to_open_entry(transaction, cluster_time_ms(), self.store);
+            let proposed = store_replica.add_forwarded(
+                self.from.id(),
+                transaction,
+                cluster_time_ms(),
+                self.store,
+            );
             store_replica.raft.notify_on_commit(self.from.id(), proposed.entry.index);
             Some(proposed)
         })

@@ -15,6 +15,8 @@
 //!   leads term 2 again, so entry 7 of term 2 will never exist. The clients learn that their writes
 //!   were not stored once an entry of a later term is committed.
 
+use std::collections::BTreeMap;
+
 use super::unapplied::{OpenEntry, UnappliedEntries};
 use crate::base::types::{Index, NodeId};
 use crate::raft::{AppendEntries, EntryId, MemberChange, Replica};
@@ -29,6 +31,9 @@ pub struct StoreReplica {
     /// has ended. [`StoreReplica::open_entry`] tells them apart.
     open_entry: Option<OpenEntry>,
     pub(super) unapplied: UnappliedEntries,
+    /// For each node, the bytes that it has added since the leader last had room: see
+    /// [backpressure](super::evaluate#backpressure).
+    pub(super) used_reserves: BTreeMap<NodeId, usize>,
     /// Whether a graceful stop has begun.
     pub(super) is_stopping: bool,
 }
@@ -37,7 +42,8 @@ impl StoreReplica {
     /// Takes charge of a replica that has just been created.
     pub fn new(raft: Replica) -> Self {
         let unapplied = UnappliedEntries::default();
-        StoreReplica { raft, open_entry: None, unapplied, is_stopping: false }
+        let used_reserves = BTreeMap::new();
+        StoreReplica { raft, open_entry: None, unapplied, used_reserves, is_stopping: false }
     }
 
     /// Refuses all further proposals. The open entry keeps its writes, and is sealed as usual.
@@ -114,5 +120,9 @@ impl StoreReplica {
     pub fn mark_applied(&mut self, index: Index) {
         self.raft.mark_applied(index);
         self.unapplied.mark_applied(index, self.raft.leader_term());
+
+        if self.has_room() {
+            self.used_reserves.clear();
+        }
     }
 }

@@ -56,6 +56,30 @@ fn a_leader_keeps_more_of_its_log_only_while_a_follower_needs_it() {
     assert!((SMALL_BUDGET_BYTES * 9 / 10..=SMALL_BUDGET_BYTES).contains(&log_bytes(&leader)));
 }
 
+/// Node 2 lacks only entries that were in flight a moment ago, so it must need no state transfer.
+#[test]
+fn a_burst_of_writes_leaves_room_for_a_follower_that_is_just_behind() {
+    const BURST_LEN: usize = 1_000;
+
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let driver = &leader.consensus.driver;
+    driver.change_replica(|replica| replica.set_retained_log_bytes(SMALL_BUDGET_BYTES));
+    let mut slow_link = TestLink::connect(&leader, 2);
+    slow_link.accept_append();
+    let last_received = driver.inspect_replica(|replica| replica.log().last());
+
+    for _ in 0..BURST_LEN {
+        if driver.with_store_replica(|store_replica| store_replica.can_accept_proposals()) {
+            write(&leader, &[b'k'; 500], &mut leader.consensus.new_batch());
+        }
+    }
+    commit_all(&leader, &mut link);
+    leader.consensus.applier.apply_entries();
+
+    let term = driver.inspect_replica(|replica| replica.log().term_at(last_received.index));
+    assert_eq!(term, Some(last_received.term), "the log no longer reaches back to node 2");
+}
+
 /// Commits and applies more entries than even the larger budget has room for.
 fn write_many_entries(leader: &TestNode, link: &mut TestLink) {
     for _ in 0..200 {

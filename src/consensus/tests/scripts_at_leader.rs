@@ -478,6 +478,20 @@ fn a_full_leader_appends_a_script_that_only_changes_an_expiry() {
     assert_eq!(scene.commit_and_read_key(), value);
 }
 
+#[test]
+fn the_leaders_own_clients_cannot_crowd_out_a_followers_writes_and_scripts() {
+    let scene = Scene::start();
+    let driver = &scene.leader.consensus.driver;
+    driver.change_replica(|replica| replica.set_retained_log_bytes(1_000));
+    while driver.with_store_replica(|store_replica| store_replica.can_accept_proposals()) {
+        scene.overwrite_key();
+    }
+
+    let reply = scene.forward(&[set_request(b"k"), script(INCREMENT)]);
+
+    assert_eq!(reply.results, [plain_result(), appended(":2")]);
+}
+
 /// A follower of version 0.10 runs a script again if its reply is the server's promise.
 #[test]
 fn a_script_cannot_promise_that_nothing_was_stored() {

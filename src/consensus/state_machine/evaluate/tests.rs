@@ -264,10 +264,13 @@ fn encode_proposal(request: &AtomicRequest) -> Vec<u8> {
 
 #[test]
 fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_them() {
+    const BUDGET_BYTES: usize = 1_000;
+
     let mut leader = Leader::new();
-    let value = vec![0; leader.store_replica.raft.retained_log_bytes()];
-    leader.execute(&[Mutation::Key(Operation::put(b"large", &value))]);
-    leader.execute(&[Mutation::Key(Operation::put(b"small", b"1"))]);
+    leader.store_replica.raft.set_retained_log_bytes(BUDGET_BYTES);
+    let value = vec![0; 2 * BUDGET_BYTES];
+    let large = encode_proposal(&request_of(&[Mutation::Key(Operation::put(b"large", &value))]));
+    assert_eq!(leader.handle_forward(&large).results.len(), 1, "a request may exceed the budget");
     leader.commit();
     let increment = encode_proposal(&request_of(&[INCREMENT]));
 
@@ -278,6 +281,31 @@ fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_
     leader.apply();
     assert_eq!(leader.handle_forward(&increment).results.len(), 1);
     assert_eq!(leader.unapplied_value(), Some(&b"1"[..]));
+}
+
+/// Each `APPEND` is short, but its record has the whole value, which is half a reserve.
+#[test]
+fn a_full_leader_gives_each_node_one_reserve_until_it_has_room_again() {
+    const OTHER_NODE: NodeId = 2;
+
+    let mut leader = Leader::new();
+    leader.store_replica.raft.set_retained_log_bytes(2 * RESERVE_BYTES);
+    leader.execute(&[Mutation::Key(Operation::put(KEY, &vec![0; RESERVE_BYTES / 2]))]);
+    let append = Mutation::Key(Operation { key: KEY, action: Action::Append(b"x") });
+    let three_appends = encode_proposal(&request_of(&[append])).repeat(3);
+
+    for _ in 0..2 {
+        while leader.store_replica.can_accept_proposals() {
+            leader.execute(&[append]);
+        }
+
+        assert_eq!(leader.handle_forward(&three_appends).results.len(), 2);
+        assert_eq!(leader.handle_forward(&three_appends).results.len(), 0);
+        assert!(leader.store_replica.can_accept_forwarded(OTHER_NODE));
+
+        leader.commit();
+        leader.apply();
+    }
 }
 
 #[test]
