@@ -214,8 +214,9 @@ impl Workload {
         RaftCluster::start_together(2, &[&self.memory_option(), &timeout, "--request-timeout=60"])
     }
 
+    /// The rule's rows for the Raft log and its buffers.
     fn raft_log_bytes(&self) -> usize {
-        self.memory_mib.clamp(32, 256) * MIB
+        self.memory_mib.clamp(32, 256) * MIB * 3 / 2
     }
 
     /// The manual's rule. The deleted keys still count as keys, which covers their tombstones.
