@@ -30,7 +30,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --no-self-update --profile minimal -c rustfmt -c clippy
-      - run: .ci/run rust lints
+      - run: .ci/run rust lints conventions
       # With CI=true, a test fails if it has to skip a check. The next job has what those tests need.
       - run: env -u CI cargo test --locked --no-fail-fast
 
