@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use super::patches::can_patch_lessons;
 use super::{Compiler, Expected, Judge, apply_patch, can_patch, patch_third_store, read_book_file};
 use crate::common::{ChildGuard, WAIT_TIMEOUT, free_port, in_threads, poll, require, spawn};
 
@@ -170,12 +171,7 @@ fn sources_after_each_fix() -> Vec<String> {
 
 #[test]
 fn the_patches_apply_to_the_stores() {
-    let mut patches_of_first = patches_of_fixes();
-    patches_of_first.push(LIMITS_PATCH.into());
-
-    require!(can_patch("first.rs", &patches_of_first));
-    require!(can_patch("second.rs", &["src/book/patches/counter.patch"]));
-    require!(can_patch("third.rs", &[SESSIONS_PATCH]));
+    require!(can_patch_lessons());
 }
 
 #[test]

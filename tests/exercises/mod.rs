@@ -21,7 +21,7 @@ mod hints;
 mod lessons;
 mod mistakes;
 mod obstacles;
-mod patches;
+pub mod patches;
 pub mod practical;
 mod recovery;
 mod slips;

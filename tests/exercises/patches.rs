@@ -5,11 +5,29 @@
 //! In CI, a skipped test fails, so an outdated patch is still noticed.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::read_book_file;
+use crate::common::sources::{find_files, relative_path};
 use crate::common::{have, repository, require, run, skip};
+
+/// The patches of a series build on each other. Each is given by the start of its name in
+/// `src/book/patches/`.
+const SERIES: [&str; 12] = [
+    "tasks/3",
+    "1- 2- 3- 4- 5- 6-",
+    "counter tasks/5",
+    "tasks/6",
+    "tasks/7",
+    "tasks/8",
+    "tasks/9",
+    "sessions",
+    "practical/1 tasks/10",
+    "practical/1 practical/2 tasks/11",
+    "practical/1 practical/2 practical/3 tasks/12",
+    "practical/1 practical/2 practical/3 practical/4 tasks/13",
+];
 
 /// Returns whether the patches apply, one after the other, to a store in `src/book/`. If not, it
 /// reports the current test as skipped, so call it in `require!` on the test's own thread.
@@ -27,6 +45,34 @@ pub fn can_patch(store: &str, patches: &[impl AsRef<Path>]) -> bool {
         source = patched;
     }
     true
+}
+
+/// Like [`can_patch`], for every patch that a page or a task applies.
+pub fn can_patch_lessons() -> bool {
+    let mut series = Vec::new();
+    for prefixes in SERIES {
+        series.push(prefixes.split(' ').map(find_lesson_patch).collect());
+    }
+    for mistake in find_files("src/book/patches/mistakes", &[".patch"]) {
+        series.push(vec![mistake]);
+    }
+
+    have("patch", "patch") && series.iter().all(|patches| can_apply_series(patches))
+}
+
+fn find_lesson_patch(prefix: &str) -> PathBuf {
+    let prefix = format!("src/book/patches/{prefix}");
+    let patches = find_files("src/book/patches", &[".patch"]);
+    patches.into_iter().find(|path| relative_path(path).starts_with(&prefix)).expect(&prefix)
+}
+
+fn can_apply_series(patches: &[PathBuf]) -> bool {
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["first.rs", "second.rs", "third.rs", "simulation.rs"] {
+        fs::write(folder.path().join(name), read_book_file(name)).unwrap();
+    }
+
+    patches.iter().all(|patch| patch_folder(folder.path(), patch))
 }
 
 /// Returns the patched text. The test must have checked [`can_patch`].

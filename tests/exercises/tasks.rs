@@ -9,8 +9,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::patches::{apply_patch, can_patch, patch_third_store};
-use crate::common::{Output, have, in_threads, repository, require, run, skip};
+use super::patches::{apply_patch, can_patch, can_patch_lessons, patch_third_store};
+use crate::common::{Output, have, in_threads, repository, require, run};
 
 type Chapter = u32;
 
@@ -96,7 +96,7 @@ impl Learner {
 #[ignore = "compiles and checks 22 stores"]
 fn each_starting_point_fails_for_its_reason_and_each_solution_passes() {
     const THREAD_COUNT: usize = 3;
-    require!(have("patch", "patch"));
+    require!(can_patch_lessons());
     let learner = Learner::new();
 
     in_threads(THREAD_COUNT, |thread| {
@@ -104,11 +104,9 @@ fn each_starting_point_fails_for_its_reason_and_each_solution_passes() {
             let copy = format!("my_tasks/{chapter}/{store}");
 
             let start = learner.check(chapter);
-            if start.stderr.contains("a patch does not fit") {
-                skip(&start.stderr);
-                continue;
-            }
             start.expect(1, &format!("Created {copy} …{failure}…Chapter {chapter}: not yet\n"), "");
+            let has_spoiler = start.stdout.contains("Hint") || start.stdout.contains(".patch");
+            assert!(!has_spoiler, "{}", start.stdout);
 
             learner.solve(chapter, &copy);
             learner.check(chapter).expect(0, &format!("Checking …Chapter {chapter}: passed\n"), "");

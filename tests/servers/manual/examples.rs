@@ -42,10 +42,10 @@ use std::sync::Mutex;
 use super::document::{Document, Section, Step, documents};
 use super::room::Room;
 use crate::common::{have, in_threads};
+use crate::exercises::patches::can_patch_lessons;
 
 /// Programs that the pages use and a machine may lack, with their Debian packages.
-const PROGRAMS: [(&str, &str); 3] =
-    [("redis-cli", "redis-tools"), ("curl", "curl"), ("patch", "patch")];
+const PROGRAMS: [(&str, &str); 2] = [("redis-cli", "redis-tools"), ("curl", "curl")];
 
 /// The script that patches, compiles and checks the store of a chapter's task.
 const TASK_SCRIPT: &str = "src/book/task.sh";
@@ -153,10 +153,11 @@ fn readings_of_single_sections() -> Vec<Reading> {
 
 /// Returns whether this machine has the programs that a section uses. Reports any that it lacks.
 fn has_programs(section: &Section) -> bool {
-    if section.uses(TASK_SCRIPT) && !have("patch", "patch") {
-        return false;
-    }
     PROGRAMS.iter().all(|(program, package)| !section.uses(program) || have(program, package))
+}
+
+fn applies_patch(section: &Section) -> bool {
+    section.uses("patch") || section.uses(TASK_SCRIPT)
 }
 
 fn seconds_of_sleep(reading: &Reading) -> f64 {
@@ -172,6 +173,10 @@ fn is_slow(reading: &Reading) -> bool {
 
 /// Works through each reading in a room of its own, several at a time.
 fn work_through(mut readings: Vec<Reading>) {
+    if readings.iter().flatten().any(applies_patch) && !can_patch_lessons() {
+        readings.retain(|reading| !reading.iter().any(applies_patch));
+    }
+
     // The slowest go last in the list and so start first, which lets all rooms finish together.
     readings.retain(|reading| !reading.is_empty());
     readings.sort_by(|one, other| seconds_of_sleep(one).total_cmp(&seconds_of_sleep(other)));
