@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::common::disk::sum_file_sizes;
 use crate::common::{
-    Node, Server, assert_lacks_message, disk, encode_pipeline, open_node, wait_until,
+    MIB, Node, Server, assert_lacks_message, disk, encode_pipeline, open_node, wait_until,
 };
 
 /// `SIGKILL` gives a process no chance to save anything, so whatever it has acknowledged must
@@ -85,18 +85,32 @@ fn everysec_syncs_within_a_second_or_so() {
 #[test]
 fn a_large_request_is_written_to_the_log_while_it_executes() {
     const BUFFER_BYTES: usize = 10_000;
-    const KEY_COUNT: usize = 100;
-    const VALUE: [u8; 1_000] = [b'v'; 1_000];
+
+    let limits = Limits { log_buffer_bytes_max: BUFFER_BYTES as u64, ..Limits::default() };
+    check_log_buffer(Configuration { limits, ..Configuration::default() }, BUFFER_BYTES);
+}
+
+/// The default buffer is as large as this node's whole limit.
+#[test]
+fn a_node_with_a_small_memory_limit_writes_its_log_sooner() {
+    let memory_bytes_max = 64 * MIB as u64;
+    check_log_buffer(Configuration { memory_bytes_max, ..Configuration::default() }, 8 * MIB);
+}
+
+/// Checks that a node with this `configuration` leaves at most `buffer_bytes` of its log unwritten.
+fn check_log_buffer(configuration: Configuration, buffer_bytes: usize) {
+    const KEY_COUNT: usize = 32;
     // The first request exceeds the buffer alone, and the others only together.
-    const KEYS_PER_REQUEST: [usize; 6] = [80, 1, 8, 1, 9, 1];
+    const KEYS_PER_REQUEST: [usize; 6] = [12, 1, 8, 1, 9, 1];
 
     let directory = TempDir::new().unwrap();
-    let limits = Limits { log_buffer_bytes_max: BUFFER_BYTES as u64, ..Limits::default() };
-    let node = open_node(directory.path(), Configuration { limits, ..Configuration::default() });
+    let node = open_node(directory.path(), configuration);
     node.serving.open();
+
+    let value = vec![b'v'; buffer_bytes / 10];
     let keys: Vec<String> = (0..KEY_COUNT).map(|number| format!("key{number}")).collect();
     let puts: Vec<Mutation> =
-        keys.iter().map(|key| Mutation::Key(Operation::put(key.as_bytes(), &VALUE))).collect();
+        keys.iter().map(|key| Mutation::Key(Operation::put(key.as_bytes(), &value))).collect();
 
     let wants_results = false;
     let mut state = ConnectionState::default();
@@ -107,7 +121,7 @@ fn a_large_request_is_written_to_the_log_while_it_executes() {
 
         // Nothing has been committed, but at most one buffer is still unwritten.
         let written_bytes = sum_file_sizes(directory.path(), ".log") as usize;
-        assert!(written_bytes > executed * VALUE.len() - BUFFER_BYTES, "{written_bytes} bytes");
+        assert!(written_bytes > executed * value.len() - buffer_bytes, "{written_bytes} bytes");
     }
 }
 
