@@ -63,13 +63,18 @@ test_cases! {
 
 #[test]
 fn a_connection_that_is_blocked_in_wait_frees_its_buffers() {
-    use_pool_and_wait(|connection, value| {
+    let (_server, mut pool) = use_pool_and_wait(|connection, value| {
         connection.set("page", value);
         connection.expect_value("page", value);
 
-        // The server has no peer, so this blocks forever, and the `PING` stays in the read buffer.
+        // The server has no peer, so this blocks, and the `PING` stays in the read buffer.
         connection.send(encode_pipeline("WAIT 1 0; PING"));
     });
+
+    // Closing the sending side ends a `WAIT`. No request may have been lost or repeated.
+    let connection = &mut pool[0];
+    connection.shutdown_write();
+    assert_eq!(connection.read_to_end(), b":0\r\n+PONG\r\n");
 }
 
 #[test]
