@@ -29,7 +29,7 @@ use kvstore::platform;
 /// Lets each thread reuse the memory that the others free, unless the operator has chosen a number
 /// of arenas. Call this before a second thread starts.
 pub fn configure_allocator() {
-    // glibc ignores an empty value, so that is no choice either.
+    // glibc ignores an empty value, so treat it as unset.
     if env::var_os("MALLOC_ARENA_MAX").is_none_or(|value| value.is_empty()) {
         platform::use_one_arena();
     }

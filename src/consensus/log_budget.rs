@@ -5,8 +5,9 @@
 //! the store can hold, a state transfer sends less. So the log that a leader keeps for a slow
 //! follower is at most as large as the store, and the ordinary budget shrinks in proportion.
 //!
-//! The ordinary budget also limits a leader's unapplied entries. They are part of the same log, so
-//! with a higher limit they would crowd out the entries that a healthy follower is about to get.
+//! The ordinary budget also limits a leader's unapplied entries. If those could fill the whole
+//! log, each entry would be dropped as soon as it is applied. A follower that is only one message
+//! behind would then need a state transfer.
 
 use crate::config::Configuration;
 use crate::raft::compaction::{CATCH_UP_FACTOR, RETAINED_LOG_BYTES};

@@ -18,7 +18,7 @@ use crate::config::Configuration;
 /// fills a second buffer while it writes the first.
 const LOG_BUFFER_DIVISOR: u64 = 32;
 
-/// No memory limit makes the buffer smaller than this, because each full buffer can cost an fsync.
+/// Even a tiny memory limit leaves the buffer this size, because a full buffer can cost an fsync.
 const LOG_BUFFER_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
 /// What a replication mode needs from outside in order to execute one request.

@@ -48,7 +48,7 @@ impl Connection<'_> {
 
     /// Frees large buffers, if the current request has been blocked for long enough.
     pub(super) fn free_buffers_while_blocked(&mut self, blocked_since: Instant) {
-        // The read buffer doubles to make room for a read, so shrinking it further would not last.
+        // Allow twice the unread bytes, because the next read would double a full buffer anyway.
         let needed_bytes = 2 * self.input.unread().len();
         let buffer_bytes = self.input.capacity() + self.output.capacity();
         let are_large = buffer_bytes > needed_bytes + IDLE_BUFFER_BYTES_MAX;
