@@ -466,7 +466,7 @@ fn a_script_whose_writes_exceed_the_leaders_memory_is_declined() {
 }
 
 #[test]
-fn a_full_leader_appends_a_script_that_only_changes_an_expiry() {
+fn a_leader_at_its_memory_limit_appends_a_script_that_only_changes_an_expiry() {
     let scene = Scene::start();
     let more_than_half = MEMORY_BYTES_MAX * 6 / 10;
     scene.forward(&[script(&format!("redis.call('SETRANGE', 'k', {more_than_half}, 'x')"))]);
