@@ -11,7 +11,7 @@
 //! does not limit the rate of writes. It has not been measured on more.
 //!
 //! Freeing many values at once is slower. With glibc 2.36, a `FLUSHALL` of 1 GiB in values of 0.2
-//! to 4 kB takes about five times as much processor time as with `MALLOC_ARENA_MAX=16`.
+//! to 4 kB can take five times as much processor time as with `MALLOC_ARENA_MAX=16`.
 //!
 //! Even with one arena, glibc caches a few freed blocks of each size up to 1 KiB for each thread,
 //! and `mallopt` cannot turn that off. An idle connection can thus keep up to about 235 KiB.

@@ -116,8 +116,9 @@ pub struct Configuration {
     #[arg(long, env = "KVSTORE_REDIS_CLUSTER", value_parser = BoolishValueParser::new())]
     pub redis_cluster: bool,
 
-    /// Refuse a write after which the keys and values would exceed this size, such as 256MiB; 0
-    /// means no limit. Reads, deletes and writes replicated from other nodes are still accepted
+    /// Limit the keys and values to this size, such as 256MiB; 0 means no limit. A write is refused
+    /// unless its value fits beside all stored data, including the value that it replaces. Reads,
+    /// deletes and writes replicated from other nodes are still accepted
     #[arg(long = "max-memory", env = "KVSTORE_MAX_MEMORY", value_name = "SIZE")]
     #[arg(default_value = "0", value_parser = parse_size)]
     pub memory_bytes_max: u64,

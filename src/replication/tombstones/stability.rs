@@ -28,7 +28,8 @@
 //! batch, including the delayed one. Later batches are read from C's store, which no longer has the
 //! old value. When both polls are answered, C raises its *stable watermark* to 22. This is a
 //! promise never to deliver a value that was overwritten or deleted by then. C fsyncs its log
-//! before it reports the watermark, so the promise survives a crash.
+//! before it reports the watermark, so the promise survives a power loss, except with
+//! `--fsync never`.
 //!
 //! **Step 3 drops the tombstone.** A and B make the same promise. The minimum of all three stable
 //! watermarks is the *GC horizon*, and a node drops the tombstones that are older than that.
