@@ -87,6 +87,7 @@ struct Node {
 }
 
 /// Maps keys to nodes (§4.2). Nodes that are given the same addresses build the same ring.
+#[derive(Debug)]
 struct Ring {
     /// Each entry is a *virtual node*: one of the positions of a real node.
     virtual_nodes: BTreeMap<Position, SocketAddr>,
@@ -97,7 +98,7 @@ struct Ring {
 /// The keys that one node stores.
 struct Storage {
     records: HashMap<String, Record>,
-    /// The highest timestamp that this node has assigned or stored.
+    /// The highest timestamp that this node has assigned, stored or read.
     max_timestamp: Timestamp,
     /// The write-ahead log. Without it, a restarted owner would forget writes that it has
     /// acknowledged, and overlapping quorums would guarantee nothing.
@@ -109,7 +110,7 @@ struct Storage {
 /// The derived order compares the timestamps first. If two coordinators pick the same timestamp,
 /// the values break the tie, in the same way on every node. The default record stands for a key
 /// that was never written, and loses against every write.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Record {
     timestamp: Timestamp,
     /// `None` is a *tombstone*. If a delete removed the record instead, an owner that missed the
@@ -118,7 +119,7 @@ struct Record {
 }
 
 /// The quorum that a request asks for, with a prefix such as `R=1` or `W=3`.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum QuorumOption {
     Default,
     Read(usize),
@@ -126,6 +127,7 @@ enum QuorumOption {
 }
 
 /// What an owner replies to a coordinator: the record that it now has for the key.
+#[derive(Debug)]
 struct OwnerReply {
     owner: SocketAddr,
     record: Record,
@@ -378,6 +380,10 @@ impl Node {
         }
         let newest = newest_record(&replies);
 
+        // The client may overwrite this record next. That write must get a higher timestamp, even
+        // if this node's clock is behind, and this node does not store the key.
+        self.storage.lock().unwrap().observe_timestamp(newest.timestamp);
+
         // Repair in the background, so that the client need not wait for the slowest owner. The
         // price is that the next read may return an older value than this one: see `fourth.md`.
         let node = Arc::clone(self);
@@ -503,7 +509,7 @@ impl Storage {
             process::exit(1);
         }
 
-        self.max_timestamp = self.max_timestamp.max(record.timestamp);
+        self.observe_timestamp(record.timestamp);
         self.records.insert(key.into(), record);
     }
 
@@ -517,6 +523,10 @@ impl Storage {
         // Saturate, because any client can send a `STORE` with a huge timestamp.
         self.max_timestamp = now.max(self.max_timestamp.saturating_add(1));
         self.max_timestamp
+    }
+
+    fn observe_timestamp(&mut self, timestamp: Timestamp) {
+        self.max_timestamp = self.max_timestamp.max(timestamp);
     }
 
     /// Counts the keys that have a value here. Tombstones do not count.
