@@ -72,6 +72,7 @@ struct Node {
 }
 
 /// The newest write of a key.
+#[derive(Debug)]
 struct Record {
     version: Version,
     /// `None` is a *tombstone*: the key was deleted. If the key were removed from the map instead,
@@ -80,19 +81,21 @@ struct Record {
 }
 
 /// A write that this node has stored, and has yet to send to a peer.
+#[derive(Debug)]
 struct Change {
     request: Bytes,
     send_at: Instant,
 }
 
 /// The result of a request, before it is encoded as a reply.
+#[derive(Debug)]
 enum OpResult {
     Status(&'static str),
     Bytes(Bytes),
     Error(&'static str),
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum ReplyFormat {
     Line,
     Resp,

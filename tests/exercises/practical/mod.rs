@@ -62,6 +62,12 @@ impl Copies {
         self.compiler.out_dir.path().join("third.rs").display().to_string()
     }
 
+    fn edit_store(&self, old: &str, new: &str) {
+        let source = read(self.store_path());
+        assert_has(&source, old);
+        self.compiler.write_source("third", &source.replace(old, new));
+    }
+
     /// Compiles the simulation, and returns a command that runs it with its default seeds.
     fn compile_simulation(&self) -> Command {
         let program = self.compiler.compile_with(&self.store_path(), &["--test"]);
@@ -139,9 +145,7 @@ fn assert_simulation_finds_mistake(step: usize, property: &str) {
 fn assert_simulation_finds(step: usize, correct: &str, wrong: &str, property: &str) {
     require!(can_reach_step(step));
     let copies = Copies::after_step(step, Compiler::with_opt_level(0));
-    let source = read(copies.store_path());
-    assert_has(&source, correct);
-    copies.compiler.write_source("third", &source.replace(correct, wrong));
+    copies.edit_store(correct, wrong);
 
     assert_simulation_reports(&copies, property);
 }
@@ -156,6 +160,18 @@ fn the_simulation_finds_a_leader_that_counts_entries_written_during_its_fsync() 
 #[ignore = "compiles a simulation"]
 fn the_simulation_finds_a_read_that_is_confirmed_by_an_earlier_heartbeat() {
     assert_simulation_finds_mistake(2, "Read Confirmation");
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn the_simulation_finds_a_read_that_waits_for_every_node() {
+    require!(can_reach_step(2));
+    let copies = Copies::after_step(2, Compiler::with_opt_level(0));
+    copies.edit_store("own_confirmation >= self.majority()", "own_confirmation > self.peers.len()");
+
+    let output = run(copies.compile_simulation().env("SEED", "0"), "");
+
+    assert_has(&output.stdout, "leads, but does not answer GET x.\nC is down, but ");
 }
 
 #[test]
