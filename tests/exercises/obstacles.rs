@@ -46,7 +46,8 @@ fn the_judge_does_not_blame_the_store_for_the_machine() {
 
     let cases = [
         ("./judge 1 ./misspelt", "failed to start the store:\n…misspelt…"),
-        ("touch store.py; ./judge 1 ./store.py", "failed to start the store:\n…store.py…"),
+        (r#"touch "Al's db"; ./judge 1 ./Al*"#, "…Run: chmod +x './Al'\\''s db'\n"),
+        ("./judge 1 first", "…does not search the current directory. Write ./first\n"),
         ("PATH=/nowhere ./judge 1 ./first", "failed to start sh: …"),
         ("ulimit -n 50; ./judge 2 ./first", "…Too many open files…"),
         // No machine has the memory for such a stack. A limit on threads would not hold for root.
@@ -57,6 +58,19 @@ fn the_judge_does_not_blame_the_store_for_the_machine() {
     ];
     for (script, reason) in cases {
         assert_cannot_run(folder, script, reason);
+    }
+
+    let scripts = [
+        (r"#!/bin/sh\r", "…./store has the line endings of Windows…"),
+        (r"#!/usr/bin/env sh\r", "…./store has the line endings of Windows…"),
+        ("#! /nowhere/python3 -u", "…the interpreter /nowhere/python3, which does not exist…"),
+        ("misspelt", "…./store does not begin with #!…"),
+        // This script does start, so its first line must not be blamed.
+        (r"#!/bin/sh\nmisspelt", "…misspelt…The program has ended: 127\n"),
+    ];
+    for (text, reason) in scripts {
+        let script = format!(r"printf '{text}\n' >store; chmod +x store; ./judge 1 ./store");
+        assert_cannot_run(folder, &script, reason);
     }
 
     if run(Command::new("sh").args(["-c", "unshare -rn true"]), "").code != Some(0) {
