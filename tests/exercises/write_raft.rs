@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::{Compiler, LINTS, can_patch, patch_third_store, read_book_file};
+use super::{Compiler, can_patch, patch_third_store, read_book_file};
 use crate::common::{Output, repository, require, run};
 
 /// A checkout with only the sources. Its name contains a space, to test the script's quoting.
@@ -112,14 +112,17 @@ fn lines_of_code(source: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_copy_compiles_without_warnings() {
+fn the_only_warnings_are_about_the_learners_own_code() {
     let learner = Learner::start();
+    learner.fill_gap("start_election", "let forgotten = self.term + 1;");
 
-    let mut rustc = Command::new("rustc");
-    rustc.args(LINTS).args(["--edition=2024", "--emit=metadata", "--out-dir"]);
-    rustc.arg(learner.checkout.path()).arg(learner.copy_path());
+    // This is how a stage compiles the copy, but without the seconds that generating code takes.
+    let script = ". src/book/feedback.sh; compile_copy my_raft/raft.rs --emit=metadata \
+        -Aunused_doc_comments";
+    let output =
+        run(Command::new("bash").args(["-c", script]).current_dir(learner.checkout.path()), "");
 
-    run(&mut rustc, "").success();
+    output.expect(0, "", "warning: unused variable: `forgotten`…: 1 warning emitted…");
 }
 
 #[test]
@@ -129,9 +132,9 @@ fn the_copy_is_the_third_store_without_the_gaps_that_the_page_lists() {
 
     let solved = Learner::solve(&third).read_copy().replace("\"../src/book/", "\"");
 
-    let solved_lines = lines_of_code(&solved);
-    assert!(solved_lines[0].starts_with("#![allow("), "{}", solved_lines[0]);
-    assert_eq!(solved_lines[1..], lines_of_code(&third));
+    let mut solved_lines = lines_of_code(&solved);
+    solved_lines.retain(|line| !line.ends_with("delete this line."));
+    assert_eq!(solved_lines, lines_of_code(&third));
 }
 
 #[test]
@@ -220,7 +223,8 @@ fn wrong_commands_are_explained() {
 fn each_stage_needs_only_its_own_gaps_and_earlier_ones() {
     let third = read_book_file("third.rs");
     let learner = Learner::start();
-    learner.assert_fails(1, "The next gap is `start_election`.\n… at my_raft/raft.rs:…");
+    let first_gap = "…not yet\n\nThe next gap is `start_election`.\n… at my_raft/raft.rs:…";
+    learner.run("1").expect(1, first_gap, "");
 
     learner.fill_stage(1, &third);
     learner.assert_passes(1);
@@ -388,7 +392,7 @@ fn a_run_with_fewer_seeds_says_so_in_ci() {
 
     run_with("SEEDS", "5").expect(0, "…: passed, but only 5 of 10000 seeds have run\n", "…");
     run_with("SEED", "5").expect(0, "…: passed, but only seed 5 has run\n", "…");
-    run_with("SEEDS", "0").expect(1, "…: not yet\n\nError: \"SEEDS must be at least 1\"\n", "…");
+    run_with("SEEDS", "0").expect(1, "…: not yet\n\nError: \"SEEDS must be at least 1\"\n…", "…");
 }
 
 #[test]

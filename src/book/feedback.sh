@@ -1,0 +1,50 @@
+# shellcheck shell=bash
+# What a learner is told about an attempt. `task.sh` and `write_raft.sh` read this file.
+
+point_to_help() {
+    printf '\nFor help, see "When you are stuck" in src/book/README.md.\n'
+}
+
+# compile_copy FILE OPTION…: compiles a learner's file, and shows the warnings about their code.
+compile_copy() {
+    local options=(--edition 2024)
+
+    # The helpers that a gap will call are unused until it is filled, which is not a mistake.
+    if grep -q '^[[:space:]]*todo!(' "$1"; then
+        options+=(-A dead_code -A unused_imports)
+    fi
+    rustc "${options[@]}" "$@"
+}
+
+# Succeeds if the learner's code has printed something in this story before it panicked.
+has_learners_output() {
+    local story=$1
+    local event_or_state='^( *[0-9]+\. |     )'
+    [ -n "$(sed -E -e 1d -e '/ panicked at /,$d' -e "/$event_or_state/d" <<<"$story")" ]
+}
+
+# Explains a failure, given the output of the simulation.
+explain_simulation() {
+    local output=$1 story place
+
+    # The story ends where the lines of Rust's test harness begin. Whatever the learner's code has
+    # printed before the story is from other runs.
+    story=$(sed -n '/^Seed [0-9]* fails after /,$p' <<<"$output" | sed '/^Error: "seed /,$d')
+
+    if [ -z "$story" ]; then
+        # The simulation could not start, is stuck, or has crashed, as in an endless recursion.
+        sed -e '/^running 1 test$/d' -e '/^$/d' -e '/^Error: "/q' <<<"$output" | tail -n 20
+    elif [[ $story == *$'\n'"not yet implemented"* ]]; then
+        # The way to a gap is of interest only to a learner who prints values there.
+        if has_learners_output "$story"; then
+            sed '/ panicked at /,$d' <<<"$story"
+        fi
+
+        place=$(sed -n 's/.* panicked at \(.*\):[0-9]*:$/\1/p' <<<"$story")
+        # shellcheck disable=SC2016 # The backticks are part of the message.
+        sed -n 's/^not yet implemented: \(.*\)/The next gap is `\1`./p' <<<"$story"
+        echo "The simulation has reached the todo!() at $place."
+    else
+        echo "$story"
+    fi
+}
