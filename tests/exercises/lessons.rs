@@ -156,12 +156,12 @@ const FIXES: [Fix; 5] = [
 /// The patch that follows the [`FIXES`]. The judge has no step for it.
 const LIMITS_PATCH: &str = "src/book/patches/6-limits.patch";
 
-fn patches_of_fixes() -> Vec<String> {
+pub fn patches_of_fixes() -> Vec<String> {
     FIXES.iter().map(|fix| format!("src/book/patches/{}.patch", fix.patch)).collect()
 }
 
 /// Returns `first.rs`, followed by its text after each of the [`FIXES`].
-fn sources_after_each_fix() -> Vec<String> {
+pub fn sources_after_each_fix() -> Vec<String> {
     let mut sources = vec![read_book_file("first.rs")];
     for (index, patch) in patches_of_fixes().iter().enumerate() {
         sources.push(apply_patch(&sources[index], patch));

@@ -2,12 +2,14 @@
 //!
 //! - The judge gives the known verdicts on the four single-file stores and on the real store, and
 //!   its reports point to the defect: this file.
+//! - A task's check shows why an attempt is wrong: `attempts.rs`.
 //! - The judge's hint follows from the symptom: `hints.rs`.
 //! - Each change that a lesson asks for has the effect that the lesson describes: `lessons.rs`.
 //! - The judge or the simulation finds each of the listed mistakes in Raft: `mistakes.rs`.
 //! - The judge says so if the machine keeps it from running: `obstacles.rs`.
 //! - The patches that make `third.rs` practical work, and match their chapters: `practical/`.
 //! - The single-file stores recover from a torn write: `recovery.rs`.
+//! - The single-file stores cope with half a request and with a slow clock: `requests.rs`.
 //! - The single-file stores explain a beginner's slips: `slips.rs`.
 //! - Each task fails at its starting point, and passes with its solution: `tasks.rs`.
 //! - The exercise "Write Raft yourself" works: `write_raft.rs`.
@@ -17,6 +19,7 @@
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
 //! `judge.rs`, and consists of the other files in this folder.
 
+mod attempts;
 mod hints;
 mod lessons;
 mod mistakes;
@@ -24,6 +27,7 @@ mod obstacles;
 pub mod patches;
 pub mod practical;
 mod recovery;
+mod requests;
 mod slips;
 mod tasks;
 mod write_raft;
@@ -38,7 +42,9 @@ use std::{fs, thread};
 use tempfile::TempDir;
 
 use self::patches::{apply_patch, can_patch, patch_third_store};
-use crate::common::{Output, binary, in_threads, repository, require, run};
+use crate::common::{
+    ChildGuard, Output, binary, in_threads, lines_of, repository, require, run, spawn,
+};
 
 /// What the judge must say about one step.
 #[derive(Clone, Copy)]
@@ -167,6 +173,19 @@ impl Compiler {
         fs::write(&path, text).unwrap();
         path.display().to_string()
     }
+}
+
+/// Starts a node of a single-file store, and waits until it serves requests.
+fn start_node(program: &str, port: u16, peers: &[String], data_dir: &Path) -> ChildGuard {
+    let mut command = Command::new(program);
+    command.arg(port.to_string()).args(peers).env("DATA_DIR", data_dir);
+    let mut process = ChildGuard(spawn(&mut command));
+
+    // The port is open before recovery has ended, so wait for the message.
+    let stdout = process.0.stdout.as_mut();
+    let has_started = lines_of(stdout).any(|line| line.starts_with("Server started"));
+    assert!(has_started, "{program} did not start");
+    process
 }
 
 /// The compiled judge.

@@ -5,12 +5,9 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
-use super::{Compiler, can_patch, patch_third_store};
-use crate::common::{
-    ChildGuard, WAIT_TIMEOUT, free_port, lines_of, poll, require, spawn, test_cases,
-};
+use super::{Compiler, can_patch, patch_third_store, start_node};
+use crate::common::{ChildGuard, WAIT_TIMEOUT, free_port, poll, require, test_cases};
 
 /// A running node of a single-file store, without peers.
 struct SmallNode {
@@ -20,14 +17,7 @@ struct SmallNode {
 
 impl SmallNode {
     fn start(program: &str, port: u16, data_dir: &Path) -> SmallNode {
-        let mut command = Command::new(program);
-        command.arg(port.to_string()).env("DATA_DIR", data_dir);
-        let mut process = ChildGuard(spawn(&mut command));
-
-        // The port is open before recovery has ended, so wait for the message.
-        let stdout = process.0.stdout.as_mut();
-        let has_started = lines_of(stdout).any(|line| line.starts_with("Server started"));
-        assert!(has_started, "{program} did not start");
+        let process = start_node(program, port, &[], data_dir);
 
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();

@@ -10,34 +10,35 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::patches::{apply_patch, can_patch, can_patch_lessons, patch_third_store};
-use crate::common::{Output, have, in_threads, repository, require, run};
+use super::read_book_file;
+use crate::common::{Output, assert_like, have, in_threads, repository, require, run};
 
 type Chapter = u32;
 
-/// Each task's chapter, its store, and the failure that its starting point must show.
+/// Each task's chapter, its store, and the page that shows how its starting point fails.
 const TASKS: [(Chapter, &str, &str); 11] = [
-    (3, "first.rs", "The promise: An acknowledged write survives `kill -9`."),
-    (4, "first.rs", "The promise: A deleted key stays deleted"),
-    (5, "second.rs", "The promise: Clients of different nodes never get the same number."),
-    (6, "third.rs", "Election Safety is violated"),
-    (7, "third.rs", "has reached the todo!() at my_tasks/7/third.rs:"),
-    (8, "third.rs", "Latest Term is violated"),
-    (9, "third.rs", "The promise: A repeated request"),
-    (10, "third.rs", "Leader Completeness is violated"),
-    (11, "third.rs", "has reached the todo!() at my_tasks/11/third.rs:"),
-    (12, "third.rs", "Election Safety is violated"),
-    (13, "third.rs", "Store Contents is violated"),
+    (3, "first.rs", "first.md"),
+    (4, "first.rs", "second.md"),
+    (5, "second.rs", "merging.md"),
+    (6, "third.rs", "third.md"),
+    (7, "third.rs", "raft_log.md"),
+    (8, "third.rs", "raft_crash.md"),
+    (9, "third.rs", "raft_clients.md"),
+    (10, "third.rs", "practical_raft.md"),
+    (11, "third.rs", "read_index.md"),
+    (12, "third.rs", "pre_vote.md"),
+    (13, "third.rs", "snapshots.md"),
 ];
 
 const PATCH_OF_TASK_6: &str = "src/book/patches/tasks/6.patch";
 
 /// A checkout with a copy of the book. Its name contains a space, to test the script's quoting.
-struct Learner {
+pub struct Learner {
     checkout: TempDir,
 }
 
 impl Learner {
-    fn new() -> Learner {
+    pub fn new() -> Learner {
         let checkout = tempfile::Builder::new().prefix("a learner ").tempdir().unwrap();
         let learner = Learner { checkout };
 
@@ -56,7 +57,7 @@ impl Learner {
         fs::read_to_string(self.path(file)).expect(file)
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub fn write(&self, file: &str, text: &str) {
         let path = self.path(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
@@ -66,9 +67,15 @@ impl Learner {
         fs::read_dir(self.path(folder)).expect(folder).count()
     }
 
-    /// Runs the script from a directory other than the checkout.
-    fn check(&self, chapter: Chapter) -> Output {
-        run(Command::new("sh").arg(self.path("src/book/task.sh")).arg(chapter.to_string()), "")
+    /// The script, to be run from a directory other than the checkout.
+    pub fn script(&self, chapter: Chapter) -> Command {
+        let mut script = Command::new("sh");
+        script.arg(self.path("src/book/task.sh")).arg(chapter.to_string());
+        script
+    }
+
+    pub fn check(&self, chapter: Chapter) -> Output {
+        run(&mut self.script(chapter), "")
     }
 
     /// Turns the starting point in the file `copy` into the chapter's solution.
@@ -92,6 +99,35 @@ impl Learner {
     }
 }
 
+/// Returns what a page shows as the output of its task's first check, as a pattern.
+fn output_on_page(page: &str, chapter: Chapter) -> String {
+    let text = read_book_file(page);
+    let (_, rest) = text.split_once(&format!("$ src/book/task.sh {chapter}\n")).expect(page);
+    let (output, _) = rest.split_once("```").expect(page);
+
+    // On a line of its own, `…` may also stand for no line at all.
+    output.replace("\n…\n", "\n…")
+}
+
+/// A learner must be able to use `dbg!` on every type of a store, unless the type holds a file.
+fn assert_types_derive_debug(source: &str) {
+    const TYPES_WITH_A_FILE: [&str; 3] = ["struct Node {", "struct Replica {", "struct Storage {"];
+
+    for (previous, line) in source.lines().zip(source.lines().skip(1)) {
+        let is_type = line.starts_with("struct ") || line.starts_with("enum ");
+        if is_type && !TYPES_WITH_A_FILE.contains(&line) {
+            assert!(previous.contains("Debug"), "no `Debug` for: {line}");
+        }
+    }
+}
+
+/// The other stores are checked with the solutions of their tasks.
+#[test]
+#[ignore = "reads the source as text, which a reader's note can change"]
+fn the_types_of_the_fourth_store_derive_debug() {
+    assert_types_derive_debug(&read_book_file("fourth.rs"));
+}
+
 #[test]
 #[ignore = "compiles and checks 22 stores"]
 fn each_starting_point_fails_for_its_reason_and_each_solution_passes() {
@@ -100,18 +136,33 @@ fn each_starting_point_fails_for_its_reason_and_each_solution_passes() {
     let learner = Learner::new();
 
     in_threads(THREAD_COUNT, |thread| {
-        for (chapter, store, failure) in TASKS.into_iter().skip(thread).step_by(THREAD_COUNT) {
+        for (chapter, store, page) in TASKS.into_iter().skip(thread).step_by(THREAD_COUNT) {
             let copy = format!("my_tasks/{chapter}/{store}");
 
+            // The standard error must be empty, because the compiler's warnings go there.
             let start = learner.check(chapter);
-            start.expect(1, &format!("Created {copy} …{failure}…Chapter {chapter}: not yet\n"), "");
+            start.expect(1, &output_on_page(page, chapter), "");
+            assert_like(
+                &start.stdout,
+                format!("…\"When you are stuck\"…Chapter {chapter}: not yet\n"),
+            );
             let has_spoiler = start.stdout.contains("Hint") || start.stdout.contains(".patch");
             assert!(!has_spoiler, "{}", start.stdout);
 
             learner.solve(chapter, &copy);
             learner.check(chapter).expect(0, &format!("Checking …Chapter {chapter}: passed\n"), "");
+            assert_types_derive_debug(&learner.read(&copy));
         }
     });
+}
+
+#[test]
+fn the_editor_is_told_about_the_copy_of_each_task() {
+    let list = read_book_file("editor.rs");
+
+    for (chapter, store, _) in TASKS {
+        assert_like(&list, format!("…#[path = \"my_tasks/{chapter}/{store}\"]…"));
+    }
 }
 
 #[test]

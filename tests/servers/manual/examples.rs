@@ -73,6 +73,9 @@ fn page_examples_work_in_sections_with_long_sleeps() {
     let mut readings = readings_of_single_sections();
     readings.retain(is_slow);
 
+    // `tests/exercises/tasks.rs` runs these commands, and compares their output with the pages.
+    readings.retain(|reading| !reading.iter().any(|section| section.uses(TASK_SCRIPT)));
+
     work_through(readings);
 }
 

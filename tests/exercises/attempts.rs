@@ -1,0 +1,95 @@
+//! A learner whose attempt at a task is wrong can find out why.
+
+use std::process::Command;
+
+use super::patches::{apply_patch, can_patch};
+use super::tasks::Learner;
+use super::{Compiler, read_book_file};
+use crate::common::{ChildGuard, assert_like, lines_of, require, run, spawn};
+
+#[track_caller]
+fn replace_once(source: &str, old: &str, new: &str) -> String {
+    assert_eq!(source.matches(old).count(), 1, "occurrences of {old}");
+    source.replace(old, new)
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn printed_values_and_warnings_are_shown_before_a_gap_is_filled() {
+    let patch = "src/book/patches/tasks/7.patch";
+    require!(can_patch("third.rs", &[patch]));
+    let start = apply_patch(&read_book_file("third.rs"), patch);
+    let attempt = "let forgotten = request.term; dbg!(&request, &self.log);\n todo!(";
+    let learner = Learner::new();
+    learner.write("my_tasks/7/third.rs", &replace_once(&start, "todo!(", attempt));
+
+    learner.check(7).expect(
+        1,
+        "… receives …&request = AppendEntries {…&self.log = […has reached the todo!()…",
+        "warning: unused variable: `forgotten`…1 warning emitted…",
+    );
+}
+
+#[test]
+#[ignore = "compiles a simulation, and waits for ten seconds"]
+fn a_method_that_does_not_return_is_reported_with_its_event() {
+    require!(can_patch("third.rs", &["src/book/patches/tasks/6.patch"]));
+    let check = "if reply.term < self.term {";
+    let wait = format!("while reply.term < self.term {{ thread::park(); }} {check}");
+    let learner = Learner::new();
+    learner.write("my_tasks/6/third.rs", &replace_once(&read_book_file("third.rs"), check, &wait));
+
+    let report = "Seed 0 is stuck: a method does not return when B receives a peer's reply.";
+    learner.check(6).expect(1, &format!("…\n{report}\n…Chapter 6: not yet\n"), "");
+}
+
+/// The node opens its port only once this test has seen the panic. So if the panic were held back
+/// until the verdict, the step would fail.
+#[test]
+#[ignore = "compiles the judge and a store"]
+fn the_first_panic_is_shown_at_once_and_changes_no_verdict() {
+    let patch = "src/book/patches/tasks/3-solution.patch";
+    require!(can_patch("first.rs", &[patch]));
+    let solution = apply_patch(&read_book_file("first.rs"), patch);
+    let panicking_main = r#"fn main() {
+        let _ = thread::spawn(|| assert_eq!(1, 2, "my mistake")).join();
+        while !fs::exists("seen").unwrap() { thread::sleep(Duration::from_millis(10)); }"#;
+    let attempt = replace_once(&solution, "fn main() {", panicking_main);
+    let line_number = 1 + attempt.lines().position(|line| line.contains("my mistake")).unwrap();
+    let learner = Learner::new();
+    learner.write("my_tasks/3/first.rs", &attempt);
+
+    let mut check = ChildGuard(spawn(&mut learner.script(3)));
+    let mut report = String::new();
+    for line in lines_of(check.0.stdout.take()) {
+        if line.contains("my mistake") {
+            learner.write("seen", "");
+        }
+        report += &format!("{line}\n");
+    }
+
+    let panic = format!("Node 1 has panicked at my_tasks/3/first.rs:{line_number}:…my mistake");
+    assert_like(&report, format!("…{panic}\n…right: 2\nA panic …Chapter 3: passed\n"));
+    // The step restarts the node, which panics each time.
+    assert_eq!(report.matches("my mistake").count(), 1, "{report}");
+}
+
+/// `practical/mod.rs` has the read that waits for every node.
+#[test]
+#[ignore = "compiles two simulations"]
+fn an_election_or_a_commit_that_waits_for_every_node_fails() {
+    let compiler = Compiler::with_opt_level(0);
+    let cases = [
+        (">= self.majority()", "> self.peers.len()", "1", "no leader is elected"),
+        ("[self.majority() - 1]", "[self.peers.len()]", "2", "A leads, but does not apply PUT x …"),
+    ];
+
+    for (correct, wrong, stage, details) in cases {
+        let attempt = replace_once(&read_book_file("third.rs"), correct, wrong);
+        let mut simulation = Command::new(compiler.compile_simulation(&attempt));
+
+        let output = run(simulation.env("SEED", "0").env("STAGE", stage), "");
+
+        assert_like(output.stdout, format!("…Progress is violated: {details}.\nC is down, but …"));
+    }
+}
