@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
 use std::ops::Range;
+use std::path::PathBuf;
 use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -101,6 +102,9 @@ impl NodeProcess {
 /// Lock order: `by_port`, then one process.
 pub(in crate::tools) struct NodeProcesses {
     ports: Range<u16>,
+    /// The path of this program, as it was at the start. After a rebuild has replaced the file,
+    /// Linux reports a path that ends in ` (deleted)`, from which no node could be restarted.
+    program: PathBuf,
     /// The command line of every node, except for `--only PORT`.
     node_args: Vec<OsString>,
     /// The port of the demo's page, to which the nodes' own pages link.
@@ -125,6 +129,7 @@ impl NodeProcesses {
         let by_port = Mutex::default();
         NodeProcesses {
             ports,
+            program: env::current_exe().unwrap_or_else(|_| "kvstore".into()),
             node_args,
             demo_port: OnceLock::new(),
             node_output,
@@ -149,8 +154,7 @@ impl NodeProcesses {
             return Ok(());
         }
 
-        let program = env::current_exe().unwrap_or_else(|_| "kvstore".into());
-        let mut command = Command::new(&program);
+        let mut command = Command::new(&self.program);
         command.args(&self.node_args).args(["--only", &port.to_string()]);
         command.env(SUPERVISOR_PID_VAR, process::id().to_string());
         if let Some(demo_port) = self.demo_port.get() {
@@ -161,9 +165,9 @@ impl NodeProcesses {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         platform::isolate_from_terminal_signals(&mut command);
 
-        let child = command
-            .spawn()
-            .map_err(|error| Error::Fatal(format!("cannot run {}: {error}", program.display())))?;
+        let child = command.spawn().map_err(|error| {
+            Error::Fatal(format!("cannot run {}: {error}", self.program.display()))
+        })?;
         let process =
             NodeProcess { child, is_paused: false, was_killed: false, finished: Latch::default() };
         let process = Arc::new(Mutex::new(process));

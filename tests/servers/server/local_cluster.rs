@@ -10,8 +10,8 @@ use std::thread;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, RawConnection, Server, assert_like, free_ports, kvstore, lines_of, run, run_client,
-    signal, skip, spawn, wait_until,
+    ChildGuard, RawConnection, Server, assert_like, binary, free_ports, kvstore, lines_of, run,
+    run_client, signal, skip, spawn, wait_until,
 };
 
 #[test]
@@ -95,6 +95,28 @@ fn the_demo_survives_the_loss_of_its_leader() {
     // Even a demo that is killed leaves no data behind.
     drop(demo);
     wait_until("the data is deleted", || fs::read_dir(&temp_dir).unwrap().next().is_none());
+}
+
+#[test]
+fn a_node_can_be_restarted_after_the_program_was_rebuilt() {
+    // A hard link is cheaper than a copy, but must be on the same file system.
+    let directory = TempDir::new_in(binary().parent().unwrap()).unwrap();
+    let program = directory.path().join("kvstore");
+    fs::hard_link(binary(), &program).unwrap();
+    let port = free_ports(2);
+    let mut command = Command::new(&program);
+    command.args(["server", &port.to_string(), "--nodes", "2"]);
+    let mut supervisor = start_supervisor(&mut command);
+
+    // Cargo too removes the program, and links the new one to its path.
+    fs::remove_file(&program).unwrap();
+    fs::hard_link(binary(), &program).unwrap();
+    run_client(port, "SHUTDOWN").success();
+
+    wait_until("the node has restarted", || {
+        supervisor.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        run_client(port, "PING").stdout == "PONG\n"
+    });
 }
 
 /// The directory of a cluster has one subdirectory for each node, such as that of the stopped node
