@@ -24,6 +24,7 @@ mod ports;
 mod temporary_data;
 
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use super::demo::{Demo, PageListener};
 use crate::base::error::{Error, Result};
 use crate::base::locks::{poll, spawn};
 use crate::base::passwords::Passwords;
-use crate::base::platform::parent_process_id;
+use crate::base::platform::{ignore_sigttin, parent_process_id};
 use crate::base::random::random_id;
 use crate::config::options::{ServerOptions, local_node_address};
 use crate::config::{Configuration, Settings};
@@ -58,6 +59,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a node checks that its supervisor is still running.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a supervisor in the background tries to read the terminal again.
+const FOREGROUND_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node may take to stop if its data is about to be deleted. A node that is cut off
 /// would otherwise keep the user waiting, to replicate writes that nobody needs.
@@ -364,8 +368,15 @@ fn new_data_dir_path() -> PathBuf {
 
 /// Sends a message for every line on stdin, until stdin is closed or the supervisor has finished.
 fn report_enter_presses(sender: &Sender<()>) {
+    // Otherwise, the first read would stop a supervisor that runs as a background job.
+    ignore_sigttin();
+
     for line in io::stdin().lines() {
-        if line.is_err() || sender.send(()).is_err() {
+        let may_be_in_background = line.is_err() && io::stdin().is_terminal();
+        if may_be_in_background {
+            // Reads succeed again once the user has typed `fg`.
+            thread::sleep(FOREGROUND_POLL_INTERVAL);
+        } else if line.is_err() || sender.send(()).is_err() {
             return;
         }
     }

@@ -10,8 +10,8 @@ use std::thread;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, RawConnection, Server, assert_like, binary, free_ports, kvstore, lines_of, run,
-    run_client, signal, skip, spawn, wait_until,
+    ChildGuard, RawConnection, Server, Terminal, assert_like, binary, free_ports, have, kvstore,
+    lines_of, require, run, run_client, shell_quote, signal, skip, spawn, wait_until,
 };
 
 #[test]
@@ -117,6 +117,45 @@ fn a_node_can_be_restarted_after_the_program_was_rebuilt() {
         supervisor.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         run_client(port, "PING").stdout == "PONG\n"
     });
+}
+
+/// The supervisor reads the terminal, for which the system normally stops a background job. The
+/// nodes would run on, so only a report of the supervisor shows that the job is still running.
+#[test]
+fn a_cluster_runs_as_a_background_job() {
+    const CTRL_C: &str = "\x03";
+    const CTRL_Z: &str = "\x1a";
+
+    require!(have("bash", "bash"));
+    let port = free_ports(2);
+    let mut shell = Terminal::start("exec env PS1=shell: HISTFILE=/dev/null bash --norc -i");
+    shell.wait_for("shell:");
+
+    shell.type_line(&format!("{} server {port} --nodes 2 &", shell_quote(binary().display())));
+    shell.wait_for("Server started on ports");
+    stop_node_and_restart_in_foreground(&mut shell, port);
+
+    shell.type_keys(CTRL_Z);
+    shell.wait_for("shell:");
+    shell.type_line("bg");
+    shell.wait_for(" &");
+    stop_node_and_restart_in_foreground(&mut shell, port);
+
+    shell.type_keys(CTRL_C);
+    shell.wait_for("shell:");
+}
+
+/// Stops a node of the cluster that is a background job of `shell`, and waits for the supervisor's
+/// report. Then types `fg`, and restarts the node with Enter.
+fn stop_node_and_restart_in_foreground(shell: &mut Terminal, port: u16) {
+    run_client(port, "SHUTDOWN").success();
+    shell.wait_for("press Enter");
+
+    // The shell prints the command of the job that it continues.
+    shell.type_line("fg");
+    shell.wait_for("--nodes 2");
+    shell.type_line("");
+    wait_until("the node has restarted", || run_client(port, "PING").stdout == "PONG\n");
 }
 
 /// The directory of a cluster has one subdirectory for each node, such as that of the stopped node

@@ -55,6 +55,9 @@ extern "system" fn handle_console_event(event: u32) -> Bool {
 /// Does nothing, because Windows has no file size limit that would kill the process.
 pub fn ignore_sigxfsz() {}
 
+/// Does nothing, because Windows never stops a process for reading the console.
+pub fn ignore_sigttin() {}
+
 /// Just calls `spawn`, because Windows has no signals that interrupt a thread.
 pub fn without_terminal_signals<T>(spawn: impl FnOnce() -> T) -> T {
     spawn()
