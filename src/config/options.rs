@@ -309,7 +309,9 @@ fn configure_local_node(configuration: &mut Configuration, node_count: u16, port
     let first_port = configuration.port;
     configuration.port = port;
 
-    // `--advertise` cannot name several nodes, so a local cluster does not accept that option.
+    // `--advertise` cannot name several nodes, so `--nodes` does not accept that option. With
+    // `--demo`, the option names the host of the demo's page, and is not for the nodes.
+    configuration.replication.advertise = None;
     if configuration.bind.is_unspecified() {
         configuration.replication.advertise = Some(local_node_address(configuration.bind, port));
     }

@@ -66,8 +66,9 @@ pub(crate) fn authorize_with(
         if !is_allowed_host(request.header("host"), advertised) {
             return Err(http_error(
                 "403",
-                "this Host is not allowed on a node without a password; use an IP address, \
-                 localhost or the name passed to --advertise",
+                "this Host is not allowed on a node without a password; use an IP address or \
+                 localhost, or restart with a password in KVSTORE_PASSWORD. The demo's page, and a \
+                 node that you start by itself, also accept the name in --advertise HOST:PORT",
             ));
         }
     }

@@ -158,6 +158,27 @@ fn stop_node_and_restart_in_foreground(shell: &mut Terminal, port: u16) {
     wait_until("the node has restarted", || run_client(port, "PING").stdout == "PONG\n");
 }
 
+/// The page recommends `--advertise` when it refuses a host name.
+#[test]
+fn the_demo_works_under_an_advertised_name() {
+    let port = free_ports(3);
+    let temp_dir = TempDir::new().unwrap();
+    let mut command = kvstore(format!("server {port} --demo --advertise lab.localhost:{port}"));
+    let mut demo = ChildGuard(spawn(command.env("TMPDIR", temp_dir.path())));
+    let mut output = lines_of(demo.0.stdout.take());
+    let invitation = output.find(|line| line.starts_with("Open ")).expect("the demo starts");
+    let page_port = invitation.trim_matches(|character: char| !character.is_ascii_digit());
+
+    for (host, response) in
+        [("other.localhost", "HTTP/1.1 403 …--advertise…"), ("lab.localhost", "HTTP/1.1 200 …")]
+    {
+        let mut page = RawConnection::connect(page_port.parse().unwrap());
+        let request = format!("GET / HTTP/1.0\r\nHost: {host}\r\n\r\n");
+        assert_like(page.send_and_read_to_end(request), response);
+    }
+    wait_until("a write succeeds", || run_client(port + 1, "PUT name Dylan").stdout == "OK\n");
+}
+
 /// The directory of a cluster has one subdirectory for each node, such as that of the stopped node
 /// at `port`. Mistaking one kind for the other would start empty nodes beside the real data.
 fn check_that_data_directories_are_not_confused(cluster_dir: &str, port: u16) {
