@@ -1,10 +1,15 @@
 //! `run_server.sh` joins the nodes on ports 8080 to 8082 into a cluster without being asked to.
 //! Such a node leaves the cluster when it stops, unless a member still lacks its writes.
 
+use std::path::Path;
+
 use tempfile::TempDir;
 
 use crate::common::network::Network;
-use crate::common::{Server, assert_has, assert_like, binary, run, signal, wait_for_text};
+use crate::common::{
+    ChildGuard, Server, assert_has, assert_like, binary, have, lines_of, require, run, signal,
+    spawn, wait_for_text,
+};
 
 /// A node refuses `INCR` while its cluster has another member, so `INCR` shows whether the second
 /// node has left.
@@ -65,6 +70,24 @@ fn both_nodes_warn_when_the_script_joins_one_to_a_data_directory() {
     }
     assert_like(durable.log(), "…has joined …:8081 to this node…");
     assert!(!joined_on_purpose.log().contains(WARNING));
+}
+
+#[test]
+fn a_web_server_on_the_default_port_is_not_taken_for_a_node() {
+    require!(have("python3", "python3"));
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directory = TempDir::new().unwrap();
+    let mut python = machine.0.run_on(0, Path::new("python3"));
+    python.args(["-u", "-m", "http.server", "--bind", "127.0.0.1", "8080"]);
+    let mut web_server = ChildGuard(spawn(python.current_dir(&directory)));
+    let mut web_output = lines_of(web_server.0.stdout.take());
+    web_output.next().expect("the web server starts");
+
+    let _eventual = machine.start("8081");
+    wait_for_text("1\n", || machine.query(8081, "INCR visits"));
+
+    let raft = machine.start(&format!("8082 --raft --data-dir {}", directory.path().display()));
+    raft.wait_for_log("another program is listening on port 8080");
 }
 
 /// The script's seeds are only guesses, so their silence is no sign of missing data.
