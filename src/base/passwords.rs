@@ -25,6 +25,7 @@ use log::warn;
 
 use crate::base::error::{Error, Result};
 use crate::base::platform::permission_bits;
+use crate::base::quoting::quote_for_shell;
 
 /// What a message shows in place of text that may contain a password.
 pub const REDACTED: &str = "***";
@@ -162,7 +163,7 @@ pub fn warn_if_readable(file: &Path) {
     // The group bits are not checked. The group may be the server's own, and these bits are also
     // set when a file has an access control list, as systemd's credentials do.
     if mode & 0o007 != 0 {
-        let name = file.display();
+        let name = quote_for_shell(file.display());
         warn!("others can read the password file {name} (mode {mode:04o}); run: chmod 600 {name}");
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use kvstore::client::is_cannot_connect;
 use kvstore::error::Error;
-use kvstore::tools::shell::{is_command_name, suggest_command_name};
+use kvstore::tools::shell::{is_command_name, quote_for_shell, suggest_command_name};
 
 use super::server_name::{command_as_host_hint, host_exists};
 
@@ -19,13 +19,15 @@ pub fn explain_client_error(error: Error, host: &str, port: u16) -> Error {
 
 /// Improves an error of `kvstore export`.
 pub fn explain_export_error(error: Error, host: &str, port: u16) -> Error {
-    let hint = format!("If '{host}' is meant to be the backup, run 'kvstore export > {host}'");
+    let file = quote_for_shell(host);
+    let hint = format!("If '{host}' is meant to be the backup, run `kvstore export > {file}`");
     with_hint(error, host, port, Some(hint))
 }
 
 fn client_hint(host: &str, port: u16) -> Option<String> {
     if Path::new(host).is_file() {
-        return Some(format!("To run or restore that file, run 'kvstore client < {host}'"));
+        let file = quote_for_shell(host);
+        return Some(format!("To run or restore that file, run `kvstore client < {file}`"));
     }
     if is_command_name(host.as_bytes()) {
         return Some(command_as_host_hint(host, port));
@@ -64,12 +66,22 @@ mod tests {
         for (host, expected) in [
             ("GET", "'kvstore client -p 8080 GET 5'"),
             ("PNIG", "Did you mean the command PING?"),
-            ("Cargo.toml", "'kvstore client < Cargo.toml'"),
+            ("Cargo.toml", "`kvstore client < Cargo.toml`"),
         ] {
             let hint = client_hint(host, 5).unwrap();
             assert!(hint.ends_with(expected), "{hint}");
         }
         assert_eq!(client_hint("database.example", 5), None);
+    }
+
+    #[test]
+    fn a_hint_quotes_the_name_of_a_file() {
+        let file = tempfile::NamedTempFile::with_prefix("backup(1)").unwrap();
+        let path = file.path().to_str().unwrap();
+
+        let hint = client_hint(path, 5).unwrap();
+
+        assert!(hint.ends_with(&format!("`kvstore client < '{path}'`")), "{hint}");
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::base::addresses::{
 use crate::base::error::{Error, Result};
 use crate::base::metrics::open_files_max;
 use crate::base::passwords::{Passwords, warn_if_readable};
+use crate::base::quoting::quote_for_shell;
 #[doc(hidden)]
 pub use crate::compat::options::*;
 use crate::config::{
@@ -352,10 +353,11 @@ fn check_data_dir_name(path: &Path) -> Result<()> {
     // A shell expands the tilde in `--data-dir ~/data`, but not in `--data-dir=~/data`.
     if path.starts_with("~") && !path.exists() {
         return Err(usage_error(format!(
-            "--data-dir {0} would create a directory named ~ in the current directory, because \
+            "--data-dir {} would create a directory named ~ in the current directory, because \
              the shell did not expand the ~. For your home directory, use a space instead of the \
-             =. For a directory named ~, pass ./{0}",
-            path.display()
+             =. For a directory named ~, pass {}",
+            path.display(),
+            quote_for_shell(Path::new(".").join(path).display())
         )));
     }
 

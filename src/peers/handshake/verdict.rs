@@ -61,6 +61,7 @@ use super::handler::PeerHandler;
 use crate::base::error::Error;
 use crate::base::limits::escape_text;
 use crate::base::locks::lock;
+use crate::base::quoting::quote_for_shell;
 use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::peers::link::failure::LinkError;
@@ -238,8 +239,9 @@ pub fn verdict_error(verdict: Verdict, own: &Hello, peer: &Hello) -> LinkError {
                 "{peer_address} connected to {own_address} but expected a different node id there"
             );
             let advice = format!(
-                "If the node at {own_address} has lost its data, restart it with --peer \
-                 {peer_address} to rejoin the cluster"
+                "If the node at {own_address} has lost its data, restart it with --peer {} to \
+                 rejoin the cluster",
+                quote_for_shell(&peer_address)
             );
             LinkError::Unreachable(Reason::other(symptom).with_advice(advice))
         }
@@ -281,10 +283,11 @@ fn duplicate_id_reason(cause: Cause, copy: &Hello) -> Reason {
 
 /// Returns the message of a node at whose address `dialer` expected a member of its own cluster.
 pub(crate) fn data_loss_reason(dialer: &str) -> String {
+    let seed = quote_for_shell(dialer);
     format!(
         "possible data loss: {dialer} expected a different node id at this address. If this node \
          lost its data directory, back up any new writes with `kvstore export --stale`, then \
-         restart it with an empty --data-dir and --peer {dialer}. If it is meant to be a separate \
+         restart it with an empty --data-dir and --peer {seed}. If it is meant to be a separate \
          cluster, restart it with a different --cluster"
     )
 }

@@ -45,6 +45,7 @@ use crate::base::error::{Error, Result};
 use crate::base::locks::{poll, spawn};
 use crate::base::passwords::Passwords;
 use crate::base::platform::{ignore_sigttin, parent_process_id};
+use crate::base::quoting::option_for_shell;
 use crate::base::random::random_id;
 use crate::config::options::{ServerOptions, local_node_address};
 use crate::config::{Configuration, Settings};
@@ -201,7 +202,7 @@ impl Supervisor {
             } else {
                 let path = directory.display();
                 output.print(format!("The data is in {path}; remove it when you are done"));
-                restart_options = Some(format!("--data-dir '{path}' "));
+                restart_options = Some(option_for_shell("--data-dir", path) + " ");
             }
             node_args.extend(["--data-dir".into(), directory.into()]);
         }

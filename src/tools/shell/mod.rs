@@ -25,6 +25,8 @@ use self::help::{show_help, unknown_command_text, usage_line};
 use self::piped::DamagePolicy;
 use self::tokenize::split_args;
 use crate::base::error::{Error, Result};
+#[doc(hidden)] // Public only for the binary.
+pub use crate::base::quoting::quote_for_shell;
 use crate::client::failure::escape_control_chars;
 use crate::client::failure::{SizeLimits, with_timeout_advice};
 use crate::client::{

@@ -75,6 +75,14 @@ function formatTimeOfDay(unixMs) {
   return new Date(unixMs).toLocaleTimeString("en-GB");
 }
 
+/** Formats an option for a command that the user pastes into a shell. See `src/base/quoting.rs`. */
+function optionForShell(flag, value) {
+  const separator = value.startsWith("-") ? "=" : " ";
+  const isLiteral = /^[\w./:-]+$/.test(value);
+  const quoted = isLiteral ? value : `'${value.replaceAll("'", "'\\''")}'`;
+  return flag + separator + quoted;
+}
+
 function formatHexByte(byte) {
   return byte.toString(16).padStart(2, "0");
 }

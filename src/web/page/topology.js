@@ -234,8 +234,9 @@ function renderTopologyHint(vertexCount) {
   setText(byId("hint"), hint);
 
   const port = portOf(localNode) + 1;
-  const cluster = localNode.status?.cluster ?? "NAME";
-  const command = `./run_server.sh ${port} --cluster ${cluster} --peer ${addressOf(localNode)}`;
+  const clusterOption = optionForShell("--cluster", localNode.status?.cluster ?? "NAME");
+  const peerOption = optionForShell("--peer", addressOf(localNode));
+  const command = `./run_server.sh ${port} ${clusterOption} ${peerOption}`;
   byId("second-node").hidden = !suggestsSecondNode;
   setText(byId("second-node"), command);
 }

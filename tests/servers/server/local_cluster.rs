@@ -186,7 +186,7 @@ fn check_that_data_directories_are_not_confused(cluster_dir: &str, port: u16) {
 
     let mut single_node = kvstore(format!("server {port} --raft --data-dir"));
     let output = run(single_node.arg(cluster_dir), "");
-    assert_like(output.stderr, format!("…pass --data-dir {node_dir}…"));
+    assert_like(output.stderr, format!("…pass --data-dir {}…", shell_quote(&node_dir)));
 
     let mut cluster = kvstore(format!("server {} --nodes 3 --data-dir", free_ports(3)));
     let output = run(cluster.arg(&node_dir), "");

@@ -21,6 +21,7 @@ use std::time::Duration;
 use super::reader::list_databases;
 use crate::base::error::{Error, LOG_DIVERGED, Result};
 use crate::base::locks::poll;
+use crate::base::quoting::quote_for_shell;
 use crate::base::types::Index;
 use crate::client::Client;
 use crate::tools::common::server_info::{info, info_field, info_number};
@@ -162,12 +163,23 @@ fn has_diverged(section: &str) -> bool {
     info_field(section, "not_ready").is_some_and(|reason| reason.contains(LOG_DIVERGED))
 }
 
+/// Removes the backslash that `INFO` puts before each quote and backslash of a path. Unprintable
+/// characters stay escaped, because the result is printed.
+fn unescape_path(escaped: &str) -> String {
+    let mut parts = Vec::new();
+    for part in escaped.split(r"\\") {
+        parts.push(part.replace(r"\'", "'").replace(r#"\""#, "\""));
+    }
+    parts.join(r"\")
+}
+
 /// Explains why the node has not applied the log up to `target`, and what the user can do about it.
 fn unapplied_reason(client: &mut Client, log: &RaftLogInfo, target: Index) -> Result<String> {
     let server = info(client, "server")?;
     let persistence = info(client, "persistence")?;
     let port = info_field(&server, "tcp_port").unwrap_or_default();
     let data_dir = info_field(&persistence, "data_dir").unwrap_or_default();
+    let data_dir = quote_for_shell(unescape_path(data_dir));
 
     let force_new_cluster = format!(
         "run `kvstore server {port} --raft --data-dir {data_dir} --force-new-cluster`, restart it \
@@ -270,6 +282,13 @@ fn poll_replication_info(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_from_info_gets_its_quotes_and_backslashes_back() {
+        let path = r#"/Ada's "new" data\'\n"#;
+
+        assert_eq!(unescape_path(&path.escape_debug().to_string()), path);
+    }
 
     #[test]
     fn only_a_node_that_is_neither_ready_nor_a_follower_may_be_missing_data() {
