@@ -60,7 +60,7 @@ pub(super) fn check_ports_are_free(options: &ServerOptions, ports: Range<u16>) -
         };
 
         let advice = if options.demo {
-            "The demo needs three ports in a row. Pass the first, as in 'server 7000 --demo'"
+            "The demo needs three ports in a row. Pass the first, as in 'server 9000 --demo'"
         } else {
             "If a local cluster is still running on these ports, press Enter in its terminal to \
              restart its stopped nodes"

@@ -95,7 +95,7 @@ fn with_a_port_that_is_in_use_the_demo_says_how_to_choose_another() {
 
     let output = run(&mut kvstore(format!("server {} --demo", server.port)), "");
 
-    output.expect(1, "", &format!("…port {} is in use…'server 7000 --demo'…", server.port));
+    output.expect(1, "", &format!("…port {} is in use…'server 9000 --demo'…", server.port));
 }
 
 /// The trace shows keys and values, and recording it costs time.
