@@ -24,6 +24,7 @@
 #![allow(dead_code, unused_imports, unused_macros)]
 
 mod asserts;
+pub mod awkward_keys;
 mod binary;
 pub mod browser;
 mod clients;

@@ -8,14 +8,16 @@
 //! control characters are escaped in both formats.
 
 use std::fmt;
+use std::io::{self, IsTerminal};
 
+use super::invisible::escape_invisible;
 use crate::client::Response;
 use crate::client::failure::escape_control_chars;
 
-/// Shows a reply as the interactive prompt does. Control characters are escaped.
+/// Shows a reply as the shell prints it to a pipe. Control characters are escaped.
 impl fmt::Display for Response {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-        formatter.pad(&format_pretty(self))
+        formatter.pad(&format_pretty(self, Destination::Pipe))
     }
 }
 
@@ -23,34 +25,67 @@ impl fmt::Display for Response {
 const PEERS_COLUMNS: [&str; 9] =
     ["address", "id", "role", "matched", "queued_keys", "lag_ms", "last_sync_ms", "state", "error"];
 
+/// Where formatted text goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destination {
+    /// A person cannot see a trailing space or a character without width, so those are escaped too.
+    Terminal,
+    /// A pipe or a file. A program that reads it can tell all characters apart.
+    Pipe,
+}
+
+impl Destination {
+    pub(super) fn of_stdout() -> Destination {
+        if io::stdout().is_terminal() { Destination::Terminal } else { Destination::Pipe }
+    }
+
+    pub(super) fn escape(self, bytes: &[u8]) -> String {
+        let text = escape_for_terminal(bytes);
+        match self {
+            Destination::Terminal => escape_invisible(&text),
+            Destination::Pipe => text,
+        }
+    }
+}
+
 /// Formats a reply for a script: each value unchanged, followed by a newline.
 pub(super) fn format_raw(response: &Response) -> Vec<u8> {
     let mut line = match response {
         Response::Array(items) => return items.iter().flat_map(format_raw).collect(),
         Response::Bulk(value) => value.clone(),
-        other => format_pretty(other).into_bytes(),
+        other => format_pretty(other, Destination::Pipe).into_bytes(),
     };
     line.push(b'\n');
     line
 }
 
 /// Formats a reply for a person. Values are escaped, and each item of a list begins a new line.
-pub(super) fn format_pretty(response: &Response) -> String {
-    format_nested(response, "")
+pub(super) fn format_pretty(response: &Response, destination: Destination) -> String {
+    format_nested(response, "", destination)
 }
 
-fn format_nested(response: &Response, outer_indent: &str) -> String {
+fn format_nested(response: &Response, outer_indent: &str, destination: Destination) -> String {
     match response {
         Response::Simple(status) => escape_control_chars(status),
         Response::Error(code, message) => escape_control_chars(&format!("{code} {message}")),
         Response::Integer(number) => number.to_string(),
         Response::Null => "NOT_FOUND".to_string(),
-        Response::Bulk(value) => escape_for_terminal(value),
-        Response::Array(items) => format_list(items, outer_indent),
+        Response::Bulk(value) => format_single_value(value, destination),
+        Response::Array(items) => format_list(items, outer_indent, destination),
     }
 }
 
-fn format_list(items: &[Response], outer_indent: &str) -> String {
+/// Formats a value that is not in a list. It gets no quotes that would show where it ends.
+fn format_single_value(value: &[u8], destination: Destination) -> String {
+    let mut text = destination.escape(value);
+    if destination == Destination::Terminal && text.ends_with(' ') {
+        text.pop();
+        text.push_str(r"\x20");
+    }
+    text
+}
+
+fn format_list(items: &[Response], outer_indent: &str, destination: Destination) -> String {
     if items.is_empty() {
         return "(empty)".to_string();
     }
@@ -59,8 +94,8 @@ fn format_list(items: &[Response], outer_indent: &str) -> String {
     let mut text = String::new();
     for (index, item) in items.iter().enumerate() {
         let item_text = match item {
-            Response::Bulk(value) => quote_if_needed(value),
-            other => format_nested(other, &indent),
+            Response::Bulk(value) => quote_if_needed(value, destination),
+            other => format_nested(other, &indent, destination),
         };
         text.push_str(&format!("\n{indent}{}) {item_text}", index + 1));
     }
@@ -89,8 +124,8 @@ pub(super) fn escape_for_terminal(bytes: &[u8]) -> String {
 }
 
 /// Formats a value so that the user can copy it into a command, for example a key from `KEYS`.
-fn quote_if_needed(value: &[u8]) -> String {
-    let text = escape_for_terminal(value);
+fn quote_if_needed(value: &[u8], destination: Destination) -> String {
+    let text = destination.escape(value);
 
     let has_escapes = text.as_bytes() != value;
     let has_space_or_quote = text.contains([' ', '"', '\'']);
@@ -103,7 +138,7 @@ fn quote_if_needed(value: &[u8]) -> String {
 /// Formats the reply to `PEERS` as a table. Each of the `rows` is a string of `name=value` fields.
 /// A column that is empty for all peers is omitted.
 pub(super) fn format_peers_table(rows: &[Response]) -> String {
-    let peers: Vec<String> = rows.iter().map(format_pretty).collect();
+    let peers: Vec<String> = rows.iter().map(Response::to_string).collect();
 
     // Build the table column by column. The first line is the header.
     let mut lines = vec![String::new(); peers.len() + 1];
@@ -166,7 +201,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_listed_value_can_be_typed_back(value in prop::collection::vec(any::<u8>(), 0..9)) {
-            let quoted = quote_if_needed(&value);
+            let quoted = quote_if_needed(&value, Destination::Terminal);
             let line = format!("DEL {quoted} {quoted}");
 
             let args = split_args(line.as_bytes()).unwrap();

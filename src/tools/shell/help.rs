@@ -3,7 +3,7 @@
 //! A user who types `GET` without a key sees `Usage: GET <key>`. The shell builds such texts from
 //! the command table and the manual's page of commands, without asking the server.
 
-use super::format::escape_for_terminal;
+use super::format::Destination;
 use super::print;
 use crate::base::error::Result;
 use crate::command::{
@@ -171,7 +171,8 @@ pub(super) fn unknown_command_text(name: &[u8]) -> String {
         Some(advice) => format!("{advice} "),
         None => String::new(),
     };
-    format!("Unknown command: {}\n{advice}HELP lists the commands\n", escape_for_terminal(name))
+    let name = Destination::of_stdout().escape(name);
+    format!("Unknown command: {name}\n{advice}HELP lists the commands\n")
 }
 
 #[cfg(test)]

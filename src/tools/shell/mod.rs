@@ -14,13 +14,14 @@
 mod format;
 mod guard;
 mod help;
+mod invisible;
 mod piped;
 mod prompt;
 mod tokenize;
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
-use self::format::{format_peers_table, format_pretty, format_raw};
+use self::format::{Destination, format_peers_table, format_pretty, format_raw};
 use self::help::{show_help, unknown_command_text, usage_line};
 use self::piped::DamagePolicy;
 use self::tokenize::split_args;
@@ -323,7 +324,7 @@ fn format_reply(name: &str, args: &[&[u8]], response: &Response) -> String {
             format!("\n{}", format_peers_table(rows).trim_end())
         }
         Response::Null => describe_null(args).label.to_string(),
-        _ => format_pretty(response),
+        _ => format_pretty(response, Destination::of_stdout()),
     }
 }
 

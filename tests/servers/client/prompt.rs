@@ -11,7 +11,8 @@ use super::prompt_fixture::{
     BACKSPACE, CTRL_C, CTRL_R, CTRL_U, ESCAPE, LEFT, PASTE_END, PASTE_MARKERS_OFF,
     PASTE_MARKERS_ON, PASTE_START, PromptFixture, UP,
 };
-use crate::common::{Node, Terminal, assert_like};
+use crate::common::awkward_keys::{DECEPTIVE_KEYS, READABLE_KEYS};
+use crate::common::{Node, Terminal, assert_has, assert_like, kvstore, run};
 
 #[test]
 fn editing_keys_never_become_part_of_a_value() {
@@ -29,6 +30,39 @@ fn editing_keys_never_become_part_of_a_value() {
     assert_eq!(fixture.read_value("count"), "2");
     assert_eq!(fixture.read_value("wide"), "漢é字");
     assert_like(shown, "…FLUSHALL^C\n…Goodbye!\n");
+}
+
+#[test]
+fn keys_are_listed_with_escapes_only_if_they_hide_a_character() {
+    let fixture = PromptFixture::new();
+    let mut connection = fixture.server.connect();
+    for key in READABLE_KEYS.into_iter().chain(DECEPTIVE_KEYS) {
+        connection.set(key, "value");
+    }
+
+    let shown = fixture.run_session("KEYS *\r");
+
+    let escaped_count = shown.lines().filter(|line| line.contains(r"\x")).count();
+    assert_eq!(escaped_count, DECEPTIVE_KEYS.len(), "{shown}");
+    assert_has(&shown, r#") "user\xe2\x80\x8b""#);
+    for key in READABLE_KEYS {
+        // `Terminal` records each byte as one character.
+        let recorded: String = key.bytes().map(char::from).collect();
+        assert_has(&shown, &format!(") {recorded}\n"));
+    }
+}
+
+#[test]
+fn invisible_characters_are_escaped_on_a_terminal_but_not_in_a_pipe() {
+    let fixture = PromptFixture::new();
+    fixture.server.connect().set("k", "a\u{200b} ");
+    let mut client = kvstore(format!("client localhost {}", fixture.server.port));
+
+    let shown = fixture.run_session("GET k\r");
+    let piped = run(&mut client, "GET k\nMGET k\n").success();
+
+    assert_has(shown, r"Value: a\xe2\x80\x8b\x20");
+    assert_has(piped, "Value: a\u{200b} \nResponse: \n  1) \"a\u{200b} \"\n");
 }
 
 #[test]

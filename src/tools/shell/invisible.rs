@@ -1,0 +1,97 @@
+//! Reveals the characters that a terminal draws as nothing.
+//!
+//! The key `user` followed by a zero-width space looks exactly like the key `user`, so such
+//! characters are escaped. But some of them change how their neighbours are drawn. A zero-width
+//! joiner makes one emoji out of two, and Persian needs the non-joiner to spell ordinary words. In
+//! those positions, the character stays.
+//!
+//! The web page has the same rules, in `src/web/page/shared/escapes.js`.
+
+const NON_JOINER: char = '\u{200c}';
+const JOINER: char = '\u{200d}';
+const TEXT_STYLE: char = '\u{fe0e}';
+const EMOJI_STYLE: char = '\u{fe0f}';
+const KEYCAP: char = '\u{20e3}';
+
+/// The signs that remove a consonant's vowel in Devanagari, Bengali, Telugu, Kannada and Malayalam.
+/// A joiner or non-joiner can follow them even at the end of a word.
+const VIRAMAS: [char; 5] = ['\u{94d}', '\u{9cd}', '\u{c4d}', '\u{ccd}', '\u{d4d}'];
+
+/// The flags of England, Scotland and Wales: a black flag, and a name in invisible letters.
+const TAGGED_FLAGS: [&str; 3] = [
+    "🏴\u{e0067}\u{e0062}\u{e0065}\u{e006e}\u{e0067}\u{e007f}",
+    "🏴\u{e0067}\u{e0062}\u{e0073}\u{e0063}\u{e0074}\u{e007f}",
+    "🏴\u{e0067}\u{e0062}\u{e0077}\u{e006c}\u{e0073}\u{e007f}",
+];
+
+/// Escapes the invisible characters of `text`, in the notation that the tokenizer accepts.
+pub(super) fn escape_invisible(text: &str) -> String {
+    let mut escaped = String::new();
+    let mut rest = text;
+    while let Some(character) = rest.chars().next() {
+        if let Some(flag) = TAGGED_FLAGS.into_iter().find(|flag| rest.starts_with(flag)) {
+            escaped.push_str(flag);
+            rest = &rest[flag.len()..];
+            continue;
+        }
+
+        let (utf8, after) = rest.split_at(character.len_utf8());
+        if is_invisible(character) && !shapes_neighbours(&escaped, character, after) {
+            escaped.push_str(&utf8.as_bytes().escape_ascii().to_string());
+        } else {
+            escaped.push(character);
+        }
+        rest = after;
+    }
+    escaped
+}
+
+/// Unicode's *default ignorable code points*, the blank Braille cell, and the annotation marks.
+fn is_invisible(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0xAD | 0x34F | 0x61C | 0x115F..=0x1160 | 0x17B4..=0x17B5 | 0x180B..=0x180F
+            | 0x200B..=0x200F | 0x202A..=0x202E | 0x2060..=0x206F | 0x2800 | 0x3164
+            | 0xFE00..=0xFE0F | 0xFEFF | 0xFFA0 | 0xFFF0..=0xFFFB | 0x1BCA0..=0x1BCA3
+            | 0x1D173..=0x1D17A | 0xE0000..=0xE0FFF
+    )
+}
+
+/// Returns whether an invisible `character` is part of the emoji or word around it.
+fn shapes_neighbours(before: &str, character: char, after: &str) -> bool {
+    let follows_emoji = before.trim_end_matches(EMOJI_STYLE).ends_with(is_emoji);
+    let is_inside_word =
+        before.ends_with(is_of_joining_script) && after.starts_with(is_of_joining_script);
+
+    match character {
+        JOINER if follows_emoji => after.starts_with(is_emoji),
+        JOINER | NON_JOINER => is_inside_word || before.ends_with(VIRAMAS),
+        TEXT_STYLE | EMOJI_STYLE => before.ends_with(is_emoji) || after.starts_with(KEYCAP),
+        // These select one form of a Mongolian letter or of a Chinese character.
+        '\u{180b}'..='\u{180f}' => before.ends_with(is_mongolian),
+        '\u{e0100}'..='\u{e01ef}' => before.ends_with(is_han),
+        _ => false,
+    }
+}
+
+/// Goes by whole blocks of Unicode, so some other symbols count too.
+fn is_emoji(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0xA9 | 0xAE | 0x203C | 0x2049 | 0x2122..=0x2BFF | 0x3030 | 0x303D | 0x3297 | 0x3299
+            | 0x1F000..=0x1FAFF
+    )
+}
+
+/// The blocks from Arabic to Sinhala, which include India's scripts; Myanmar; Khmer and Mongolian.
+fn is_of_joining_script(character: char) -> bool {
+    matches!(u32::from(character), 0x620..=0xDFF | 0x1000..=0x109F | 0x1780..=0x18AF)
+}
+
+fn is_mongolian(character: char) -> bool {
+    matches!(u32::from(character), 0x1820..=0x18AF)
+}
+
+fn is_han(character: char) -> bool {
+    matches!(u32::from(character), 0x3400..=0x9FFF | 0xF900..=0xFAFF | 0x20000..=0x3FFFD)
+}
