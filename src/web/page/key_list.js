@@ -33,7 +33,7 @@ function parseKey(encoded) {
     text = decodeURIComponent(encoded);
   } catch {
     // The key is not valid UTF-8.
-    return { encoded, label: binaryKeyLabel(encoded), isPlainText: false };
+    return { encoded, label: escapeInvisible(binaryKeyLabel(encoded)), isPlainText: false };
   }
 
   const label = escapeInvisible(text);
@@ -120,6 +120,7 @@ function renderKeyList() {
 function createKeyItem(parent, key) {
   const item = appendElement(parent, "li");
   const button = appendElement(item, "button", { type: "button" }, key.label);
+  button.classList.toggle("escaped", !key.isPlainText);
   button.addEventListener("click", () => selectKey(key));
   return item;
 }

@@ -195,7 +195,7 @@ fn every_key_is_addressed_by_its_bytes() {
         (b"two\r\nlines", "two\\r\\nlines"),
         (b"\x00\x7f", "\\x00\\x7f"),
         (b"100%\xff\xfe", "100%\\xff\\xfe"),
-        (b" spaces ", " spaces "),
+        (b" two spaces ", "\\x20two spaces\\x20"),
         ("admin\u{200b}\u{85}".as_bytes(), "admin\\u{200b}\\x85"),
     ] {
         connection.set(key, "before");

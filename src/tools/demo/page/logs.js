@@ -207,7 +207,9 @@ function describeContents(entry) {
   if (entry?.key === undefined) {
     return "";
   }
-  return entry.value === null ? `: deletes ${entry.key}` : `: ${entry.key} = ${entry.value}`;
+
+  const key = escapeInvisible(entry.key);
+  return entry.value === null ? `: deletes ${key}` : `: ${key} = ${escapeInvisible(entry.value)}`;
 }
 
 function shortenIndex(index) {
