@@ -27,7 +27,7 @@ function renderEvents() {
 
 function createEventItem(parent, event) {
   const item = appendElement(parent, "li");
-  appendElement(item, "time", {}, formatTimeOfDay(event.time_ms));
+  appendElement(item, "time");
   item.append(" ");
   appendElement(item, "b", {}, nameOf(event.node));
   appendElement(item, "span");
@@ -36,6 +36,7 @@ function createEventItem(parent, event) {
 
 function updateEventItem(item, event) {
   item.className = event.level;
+  setText(item.firstChild, formatTime(event.time_ms));
   setText(item.lastChild, replaceIdsWithAddresses(event.text));
 }
 

@@ -2,6 +2,8 @@
 
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
+const DATE_FORMAT = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
+
 /** Like `formatNumber`, but keeps one decimal of a small rate, so that 0.4 does not appear as 0. */
 function formatRate(rate) {
   if (rate < 10 && !Number.isInteger(rate)) {
@@ -58,9 +60,20 @@ function formatShortDuration(value, unit) {
   return `${value.toFixed(decimals)} ${unit}`;
 }
 
-/** Formats a Unix time in milliseconds as "14:05:09", in the browser's time zone. */
-function formatTimeOfDay(unixMs) {
-  return new Date(unixMs).toLocaleTimeString("en-GB");
+/**
+ * Formats a Unix time in milliseconds, in the browser's time zone: "14:05:09" if it is today, and otherwise
+ * "3 Feb 2031, 14:05:09".
+ */
+function formatTime(unixMs) {
+  const date = new Date(unixMs);
+  if (Number.isNaN(date.getTime())) {
+    // An expiry can be later than the last time that a `Date` holds.
+    return "after the year 275000";
+  }
+
+  const timeOfDay = date.toLocaleTimeString("en-GB");
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? timeOfDay : `${DATE_FORMAT.format(date)}, ${timeOfDay}`;
 }
 
 /** Formats an option for a command that the user pastes into a shell. See `src/base/quoting.rs`. */

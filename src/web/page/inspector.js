@@ -156,7 +156,7 @@ function describeVersion(record) {
   const writer = nodes.find(node => node.status?.run_id === record.origin);
   const writerName = writer ? nameOf(writer) : `run ${record.origin.slice(0, 8)}`;
   const writtenAtMs = Number(time >> CLOCK_COUNTER_BITS);
-  return `written ${formatTimeOfDay(writtenAtMs)} at ${writerName}`;
+  return `written ${formatTime(writtenAtMs)} at ${writerName}`;
 }
 
 function describeExpiry(record) {
@@ -164,7 +164,7 @@ function describeExpiry(record) {
     return "never expires";
   }
   const verb = record.end_ms < Date.now() ? "expired" : "expires";
-  return `${verb} ${formatTimeOfDay(record.end_ms)}`;
+  return `${verb} ${formatTime(record.end_ms)}`;
 }
 
 /** Says whether the nodes agree and, if they disagreed during a partition, which value won. */
