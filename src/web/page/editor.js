@@ -16,6 +16,9 @@ const EDITABLE_BYTES_MAX = 1024 * 1024;
 /** How many bytes of a binary value are shown in hexadecimal. */
 const BINARY_PREVIEW_BYTES = 64;
 
+/** A longer percent-encoded key is left out of the notice, which would otherwise stretch the page. */
+const NOTICE_KEY_CHARS_MAX = 120;
+
 /** How long a Raft follower may take to apply a write that it has forwarded to the leader. */
 const APPLY_GRACE_MS = 1000;
 
@@ -77,7 +80,10 @@ function setReadOnlyReason(reason) {
 
   let notice = reason === LOADING ? "" : reason;
   if (selectedKey && !selectedKey.isPlainText) {
-    notice += ` This key is shown with escapes. Percent-encoded, it is ${selectedKey.encoded}.`;
+    notice += " This key is shown with escapes.";
+    if (selectedKey.encoded.length <= NOTICE_KEY_CHARS_MAX) {
+      notice += ` Percent-encoded, it is ${selectedKey.encoded}.`;
+    }
   }
   byId("read-only-notice").textContent = notice.trim();
   byId("read-only-notice").hidden = notice === "";

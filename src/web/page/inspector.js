@@ -170,7 +170,7 @@ function describeExpiry(record) {
 /** Says whether the nodes agree and, if they disagreed during a partition, which value won. */
 function describeAgreement(inspected, versions) {
   if (inspected.length === 0) {
-    return "Choose or type a key.";
+    return currentKey() === "" ? "Choose or type a key." : "No record of this key has been read.";
   }
   if (versions.length > 1) {
     return `The nodes disagree: ${versions.length} versions.`;

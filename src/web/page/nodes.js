@@ -226,7 +226,9 @@ async function pollInspectedRecord(node) {
   const key = inspectedKey();
   const requestedAt = performance.now();
 
-  node.record = key === null ? undefined : await fetchJson(node, `/records/${key}`);
+  // Only the status says whether a node is reachable. This request can fail because of the key, for example
+  // if the browser's cookies leave no room for a long one.
+  node.record = key === null ? undefined : await fetchJson(node, `/records/${key}`).catch(() => undefined);
   node.recordKey = key;
   node.recordRequestedAt = requestedAt;
 }

@@ -4,6 +4,9 @@
 // addressed by its exact bytes rather than by the field's text, because a text field cannot hold every
 // key. The URL's fragment follows the current key, so a link to the page can name a key.
 
+/** A node refuses a request whose URL and headers together are longer than this. */
+const HTTP_HEAD_BYTES_MAX = 16 * 1024;
+
 /** The key that was picked from the list or named by the URL (see `parseKey`). Null for a typed key. */
 let selectedKey = null;
 
@@ -49,10 +52,14 @@ function isDotSegment(encodedKey) {
   return key === "." || key === "..";
 }
 
+function fitsInUrl(encodedKey) {
+  return encodedKey.length < HTTP_HEAD_BYTES_MAX && !isDotSegment(encodedKey);
+}
+
 /** Returns the URL of the current key on the selected node. Throws if the key cannot have a URL. */
 function currentKeyUrl() {
   const key = currentKey();
-  if (isDotSegment(key)) {
+  if (!fitsInUrl(key)) {
     throw new Error("a browser cannot put this key in a URL; use ./run_client.sh");
   }
   return `${BASE_URL}${selectedNode().proxyPath}/keys/${key}`;
@@ -61,7 +68,7 @@ function currentKeyUrl() {
 /** Returns the percent-encoded key whose records are polled, or null if there is no such key. */
 function inspectedKey() {
   const key = currentKey();
-  if (key === "" || isDotSegment(key)) {
+  if (key === "" || !fitsInUrl(key)) {
     return null;
   }
   return key;

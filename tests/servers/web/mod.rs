@@ -11,6 +11,7 @@
 //! - The probes and the status tell whether a node can serve, and if not, why: `health.rs`.
 //! - A node forwards requests to its peers, and cuts and heals its links to them: `peers.rs`.
 //! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
+//! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
 //!
@@ -26,6 +27,7 @@ mod keep_alive;
 mod keys;
 mod long_polls;
 mod page;
+mod page_display;
 mod page_experiments;
 mod page_status;
 mod peers;

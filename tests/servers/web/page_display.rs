@@ -1,0 +1,75 @@
+//! A node's page shows keys, times and suggested commands as they are, tested in a real browser.
+
+use serde_json::json;
+
+use crate::common::awkward_keys::{DECEPTIVE_KEYS, READABLE_KEYS};
+use crate::common::browser::Browser;
+use crate::common::{RawConnection, assert_has, assert_like, start_and_connect};
+
+/// Starting a browser takes longer than any of the checks, so they share one.
+#[test]
+#[ignore = "drives a browser"]
+fn awkward_names_keys_and_times_are_shown_truly_in_ci() {
+    let Some(browser) = Browser::start() else { return };
+    let (server, mut connection) = start_and_connect(&["--cluster", "team's$1"]);
+    browser.open(server.port);
+    browser.wait_for_text("#state", "ready");
+
+    assert_has(browser.text("#second-node"), r" --cluster 'team'\''s$1' --peer localhost:");
+    check_that_only_hidden_characters_are_escaped(&browser);
+    check_that_another_day_has_its_date(&browser, &mut connection);
+    check_that_long_keys_do_no_harm(&browser, &mut connection);
+}
+
+fn check_that_only_hidden_characters_are_escaped(browser: &Browser) {
+    for key in READABLE_KEYS {
+        assert_eq!(label_of(browser, key), key);
+    }
+    for key in DECEPTIVE_KEYS {
+        assert_has(label_of(browser, key), r"\");
+    }
+    assert_eq!(label_of(browser, "a user "), r"a user\x20");
+}
+
+fn check_that_another_day_has_its_date(browser: &Browser, connection: &mut RawConnection) {
+    // This is 15 June 2100. The day depends on the time zone.
+    connection.check("SET lease v EXAT 4116744000 -> +OK");
+
+    browser.select_first_key("lease");
+    browser.wait_until("byId('records').textContent.includes('expires')");
+
+    assert_like(browser.text("#records"), "…expires 1… Jun 2100, …");
+}
+
+fn check_that_long_keys_do_no_harm(browser: &Browser, connection: &mut RawConnection) {
+    // This leaves room for a notice and an error message.
+    const GROWTH_PIXELS_MAX: u64 = 300;
+
+    let width = page_size(browser, "scrollWidth");
+    let height = page_size(browser, "scrollHeight");
+
+    // The second key would fit in a request, were it not for the browser's headers.
+    for key in ["a line\n".repeat(500), "k".repeat(16_300), "k".repeat(20_000)] {
+        connection.check("FLUSHALL -> +OK");
+        connection.set(&key, "value");
+        browser.eval("reloadKeyList()");
+        browser.select_first_key(&key.replace('\n', r"\n"));
+        browser.wait_until("readOnlyReason !== LOADING && !localNode.isPolling");
+        browser.run("render()");
+
+        assert_eq!(browser.text("#state"), "ready", "{} bytes", key.len());
+        assert!(page_size(browser, "scrollWidth") <= width);
+        assert!(page_size(browser, "scrollHeight") <= height + GROWTH_PIXELS_MAX);
+    }
+    assert_has(browser.text("#editor-message"), "use ./run_client.sh");
+}
+
+/// Returns the text with which the list of keys would show `key`.
+fn label_of(browser: &Browser, key: &str) -> String {
+    let label = browser.eval(&format!("parseKey(encodeURIComponent({})).label", json!(key)));
+    label.as_str().unwrap().to_string()
+}
+
+fn page_size(browser: &Browser, property: &str) -> u64 {
+    browser.eval(&format!("document.documentElement.{property}")).as_u64().unwrap()
+}
