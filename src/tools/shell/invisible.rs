@@ -5,7 +5,7 @@
 //! joiner makes one emoji out of two, and Persian needs the non-joiner to spell ordinary words. In
 //! those positions, the character stays.
 //!
-//! The web page has the same rules, in `src/web/page/shared/escapes.js`.
+//! The web page has similar rules, in `src/web/page/shared/words.js`.
 
 const NON_JOINER: char = '\u{200c}';
 const JOINER: char = '\u{200d}';

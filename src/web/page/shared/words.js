@@ -1,4 +1,4 @@
-// Wording that a node's page and the demo have in common.
+// Text for people to read: numbers, lists, and keys or values with invisible characters.
 
 /** Rounds to an integer with thousands separators: "1,234". */
 function formatNumber(value) {
@@ -17,4 +17,68 @@ function formatList(items) {
 
 function capitalize(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+// Escapes. The prompt has similar rules, which `src/tools/shell/invisible.rs` explains.
+
+/**
+ * Characters that cannot be seen or told apart: control characters, those that are drawn as nothing, all
+ * white space but the space, and a space at either end of the text.
+ */
+const INVISIBLE_CHARS = /[\p{Cc}\p{Default_Ignorable_Code_Point}\u2800\ufff9-\ufffb]|[^\S ]|^ | $/u;
+
+/** Sequences in which an invisible character is part of an emoji or of a word. */
+const VISIBLE_SEQUENCES = [
+  // The flag of England, Scotland or Wales.
+  /🏴\u{e0067}\u{e0062}[\u{e0061}-\u{e007a}]{3}\u{e007f}/u,
+  // An emoji that is joined to the next one, an emoji with a style, and a keycap.
+  /[\p{Extended_Pictographic}\p{Emoji_Modifier}]\ufe0f?\u200d(?=\p{Extended_Pictographic})/u,
+  /\p{Extended_Pictographic}[\ufe0e\ufe0f]/u,
+  /\ufe0f\u20e3/u,
+  // A joiner or non-joiner inside a word of a script such as Arabic, or after an Indian script's virama.
+  /[\u0620-\u0dff\u1000-\u109f\u1780-\u18af][\u200c\u200d](?=[\u0620-\u0dff\u1000-\u109f\u1780-\u18af])/u,
+  /[\u094d\u09cd\u0c4d\u0ccd\u0d4d][\u200c\u200d]/u,
+  // One form of a Mongolian letter or of a Chinese character.
+  /[\u1820-\u18af][\u180b-\u180f]/u,
+  /\p{Script=Han}[\u{e0100}-\u{e01ef}]/u,
+];
+
+/** Matches a visible sequence as a whole, or else captures one invisible character. */
+const ESCAPE_PATTERN = new RegExp(
+  `${VISIBLE_SEQUENCES.map(sequence => sequence.source).join("|")}|(${INVISIBLE_CHARS.source})`,
+  "gu",
+);
+
+const SHORT_ESCAPES = new Map([
+  ["\t", "\\t"],
+  ["\n", "\\n"],
+  ["\r", "\\r"],
+]);
+
+function formatHexByte(byte) {
+  return byte.toString(16).padStart(2, "0");
+}
+
+/** Returns the escape sequence for one character, such as `\n`, `\x7f` or `\u{200b}`. */
+function escapeChar(char) {
+  if (SHORT_ESCAPES.has(char)) {
+    return SHORT_ESCAPES.get(char);
+  }
+
+  const codePoint = char.codePointAt(0);
+  if (codePoint <= 0xff) {
+    return `\\x${formatHexByte(codePoint)}`;
+  }
+  return `\\u{${codePoint.toString(16)}}`;
+}
+
+/**
+ * Escapes the invisible characters of `text`, except those in `keptChars`. Otherwise the key "admin"
+ * followed by a zero-width space would look exactly like the key "admin".
+ */
+function escapeInvisible(text, keptChars = "") {
+  return text.replace(ESCAPE_PATTERN, (match, invisibleChar) => {
+    const needsEscape = invisibleChar !== undefined && !keptChars.includes(invisibleChar);
+    return needsEscape ? escapeChar(invisibleChar) : match;
+  });
 }
