@@ -172,7 +172,7 @@ fn the_demo_works_under_an_advertised_name() {
     for (host, response) in
         [("other.localhost", "HTTP/1.1 403 …--advertise…"), ("lab.localhost", "HTTP/1.1 200 …")]
     {
-        let mut page = RawConnection::connect(page_port.parse().unwrap());
+        let page = RawConnection::connect(page_port.parse().unwrap());
         let request = format!("GET / HTTP/1.0\r\nHost: {host}\r\n\r\n");
         assert_like(page.send_and_read_to_end(request), response);
     }
