@@ -26,9 +26,9 @@ const PEERS_COLUMNS: [&str; 9] =
     ["address", "id", "role", "matched", "queued_keys", "lag_ms", "last_sync_ms", "state", "error"];
 
 /// Where formatted text goes.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Destination {
-    /// A person cannot see a trailing space or a character without width, so those are escaped too.
+    /// A person cannot see a character without width, so such characters are escaped too.
     Terminal,
     /// A pipe or a file. A program that reads it can tell all characters apart.
     Pipe,
@@ -70,19 +70,9 @@ fn format_nested(response: &Response, outer_indent: &str, destination: Destinati
         Response::Error(code, message) => escape_control_chars(&format!("{code} {message}")),
         Response::Integer(number) => number.to_string(),
         Response::Null => "NOT_FOUND".to_string(),
-        Response::Bulk(value) => format_single_value(value, destination),
+        Response::Bulk(value) => destination.escape(value),
         Response::Array(items) => format_list(items, outer_indent, destination),
     }
-}
-
-/// Formats a value that is not in a list. It gets no quotes that would show where it ends.
-fn format_single_value(value: &[u8], destination: Destination) -> String {
-    let mut text = destination.escape(value);
-    if destination == Destination::Terminal && text.ends_with(' ') {
-        text.pop();
-        text.push_str(r"\x20");
-    }
-    text
 }
 
 fn format_list(items: &[Response], outer_indent: &str, destination: Destination) -> String {

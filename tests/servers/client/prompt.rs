@@ -61,7 +61,7 @@ fn invisible_characters_are_escaped_on_a_terminal_but_not_in_a_pipe() {
     let shown = fixture.run_session("GET k\r");
     let piped = run(&mut client, "GET k\nMGET k\n").success();
 
-    assert_has(shown, r"Value: a\xe2\x80\x8b\x20");
+    assert_has(shown, r"Value: a\xe2\x80\x8b ");
     assert_has(piped, "Value: a\u{200b} \nResponse: \n  1) \"a\u{200b} \"\n");
 }
 
