@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::base::sockets::open;
+use crate::base::sockets::resolve;
 
 /// This must exceed the two seconds that Windows takes to report that a port is closed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,13 +32,19 @@ pub(super) enum PortState {
 
 /// Probes a port of `localhost`, and waits about `timeout` for the reply.
 pub(super) fn probe_port(port: u16, timeout: Duration) -> PortState {
-    let stream = match open(&format!("localhost:{port}"), CONNECT_TIMEOUT, timeout) {
-        Ok(stream) => stream,
-        // The backlog of a paused node can be full.
-        Err(error) if error.kind() == ErrorKind::TimedOut => return PortState::PossibleNode,
-        Err(_) => return PortState::Closed,
-    };
+    // `localhost` can stand for both 127.0.0.1 and ::1.
+    for address in resolve(&format!("localhost:{port}")).unwrap_or_default() {
+        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
+            Ok(stream) => return identify_listener(stream, timeout),
+            // The backlog of a paused node can be full.
+            Err(error) if error.kind() == ErrorKind::TimedOut => return PortState::PossibleNode,
+            Err(_) => {}
+        }
+    }
+    PortState::Closed
+}
 
+fn identify_listener(stream: TcpStream, timeout: Duration) -> PortState {
     let reply = request_liveness(stream, timeout);
     if is_from_other_program(&String::from_utf8_lossy(&reply)) {
         PortState::OtherProgram
@@ -117,6 +123,21 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
 
         assert_eq!(probe_port(port, Duration::from_millis(10)), PortState::PossibleNode);
+    }
+
+    /// Other systems may refuse a connection that does not fit into the backlog.
+    #[cfg(target_os = "linux")]
+    #[test]
+    #[ignore = "waits until a connection attempt times out"]
+    fn a_listener_with_a_full_backlog_may_be_a_paused_node_in_ci() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let timeout = Duration::from_millis(100);
+
+        // A connection stays in the backlog even after its client has closed it.
+        while TcpStream::connect_timeout(&address, timeout).is_ok() {}
+
+        assert_eq!(probe_port(address.port(), timeout), PortState::PossibleNode);
     }
 
     #[test]
