@@ -39,6 +39,10 @@ fn check_that_another_day_has_its_date(browser: &Browser, connection: &mut RawCo
     browser.wait_until("byId('records').textContent.includes('expires')");
 
     assert_like(browser.text("#records"), "…expires 1… Jun 2100, …");
+
+    // Today's day and month in another year are not today. 2104 has a 29 February too.
+    let anniversary = browser.eval("formatTime(new Date().setFullYear(2104))");
+    assert_has(anniversary.as_str().unwrap(), " 2104, ");
 }
 
 fn check_that_long_keys_do_no_harm(browser: &Browser, connection: &mut RawConnection) {
