@@ -214,6 +214,18 @@ fn a_note_that_blocks_a_patch_is_explained_and_leaves_no_copy() {
 }
 
 #[test]
+fn a_note_does_not_block_a_copy_whose_simulation_only_the_editor_needs() {
+    let learner = Learner::new();
+    let annotated = learner.read("src/book/third.rs").replace('\n', " // My note.\n");
+    learner.write("src/book/third.rs", &annotated);
+    learner.write("my_tasks/9/third.rs", "half an idea");
+
+    learner.check(9).expect(1, "Checking …Chapter 9: not yet\n", "error…");
+
+    assert!(learner.path("my_tasks/9/simulation.rs").exists());
+}
+
+#[test]
 fn a_check_that_cannot_run_gives_no_verdict() {
     let learner = Learner::new();
     learner.write("target", "a file in the way");
