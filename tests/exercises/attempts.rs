@@ -90,6 +90,19 @@ fn an_election_or_a_commit_that_waits_for_every_node_fails() {
 
         let output = run(simulation.env("SEED", "0").env("STAGE", stage), "");
 
-        assert_like(output.stdout, format!("…Progress is violated: {details}.\nC is down, but …"));
+        assert_like(output.stdout, format!("…Progress is violated: {details}.\nEven without C, …"));
     }
+}
+
+#[test]
+#[ignore = "compiles a simulation"]
+fn an_election_that_needs_four_of_five_votes_fails() {
+    let compiler = Compiler::with_opt_level(0);
+    let store = read_book_file("third.rs");
+    let attempt = replace_once(&store, ">= self.majority()", ">= self.peers.len()");
+    let mut simulation = Command::new(compiler.compile_simulation(&attempt));
+
+    let output = run(simulation.env("SEED", "0").env("STAGE", "1"), "");
+
+    assert_like(output.stdout, "…no leader is elected.\nEven without D and E, …");
 }

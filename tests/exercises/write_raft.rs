@@ -345,7 +345,8 @@ fn a_follower_that_overlooks_a_conflict_fails_at_its_reply() {
             || (index > prev_log.index + 1 && index <= self.last_index()) {",
     );
 
-    let report = "…, match index 2)\n\nReported Match is violated: …#reported-match.\n";
+    let report = "…, match index 2)\n\nReported Match is violated: …\n\
+                  At that index, … has `PUT x …` of term …, and … has `PUT …#reported-match.\n";
     Learner::solve_with_mistake(checks_only_the_first_entry).assert_fails(2, report);
 }
 

@@ -171,7 +171,7 @@ fn the_simulation_finds_a_read_that_waits_for_every_node() {
 
     let output = run(copies.compile_simulation().env("SEED", "0"), "");
 
-    assert_has(&output.stdout, "leads, but does not answer GET x.\nC is down, but ");
+    assert_has(&output.stdout, "leads, but does not answer GET x.\nEven without C, ");
 }
 
 #[test]
