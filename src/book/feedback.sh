@@ -10,7 +10,8 @@ compile_copy() {
     local options=(--edition 2024)
 
     # The helpers that a gap will call are unused until it is filled, which is not a mistake.
-    if grep -q '^[[:space:]]*todo!(' "$1"; then
+    local before_any_comment='^([^/]|/[^/*])*'
+    if grep -Eq "$before_any_comment"'todo!\(' "$1"; then
         options+=(-A dead_code -A unused_imports)
     fi
     rustc "${options[@]}" "$@"
@@ -35,7 +36,7 @@ explain_simulation() {
         # The simulation could not start, is stuck, or has crashed, as in an endless recursion.
         sed -e '/^running 1 test$/d' -e '/^$/d' -e '/^Error: "/q' <<<"$output" | tail -n 20
     elif [[ $story == *$'\n'"not yet implemented"* ]]; then
-        # The way to a gap is of interest only to a learner who prints values there.
+        # The events before a todo!() show no mistake. Hide them, unless the learner prints values.
         if has_learners_output "$story"; then
             sed '/ panicked at /,$d' <<<"$story"
         fi
