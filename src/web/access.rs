@@ -67,8 +67,8 @@ pub(crate) fn authorize_with(
             return Err(http_error(
                 "403",
                 "this Host is not allowed on a node without a password; use an IP address or \
-                 localhost, or restart with a password in KVSTORE_PASSWORD. The demo's page, and a \
-                 node that you start by itself, also accept the name in --advertise HOST:PORT",
+                 localhost, or restart with a password in KVSTORE_PASSWORD. The name in \
+                 --advertise HOST:PORT also works, except on the nodes of --demo and --nodes",
             ));
         }
     }

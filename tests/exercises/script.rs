@@ -1,7 +1,7 @@
 //! Explains why a script that exists cannot be started.
 //!
-//! A shell may say "not found" about such a script, as it does about a misspelt name. What it has
-//! not found is then the interpreter that the script's first line names.
+//! A shell may say "not found" about such a script, as it does about a misspelt name. The missing
+//! file is not the script, but the interpreter that its first line names.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
