@@ -41,7 +41,7 @@ pub(crate) fn propose(
 
     while driver.is_ready_leader() && !driver.is_stopping() && !driver.must_give_up(deadline) {
         let proposed = driver.with_store_replica(|store_replica| {
-            if !store_replica.can_accept_proposals() {
+            if !store_replica.can_accept_proposals(driver.id()) {
                 return None;
             }
             Some(store_replica.append_prebuilt(mem::take(&mut entry)))

@@ -163,11 +163,11 @@ impl ScriptRunner<'_> {
     fn append(&self, transaction: &AtomicRequest, term: Term) -> Option<Proposed> {
         self.driver.with_store_replica(|store_replica| {
             let is_same_term = store_replica.raft.term() == term;
-            if !is_same_term || !store_replica.can_accept_forwarded(self.from.id()) {
+            if !is_same_term || !store_replica.can_accept_proposals(self.from.id()) {
                 return None;
             }
 
-            let proposed = store_replica.add_forwarded(
+            let proposed = store_replica.add_to_open_entry(
                 self.from.id(),
                 transaction,
                 cluster_time_ms(),

@@ -69,7 +69,7 @@ fn a_burst_of_writes_leaves_room_for_a_follower_that_is_just_behind() {
     let last_received = driver.inspect_replica(|replica| replica.log().last());
 
     for _ in 0..BURST_LEN {
-        if driver.with_store_replica(|store_replica| store_replica.can_accept_proposals()) {
+        if driver.with_store_replica(|store_replica| store_replica.can_accept_proposals(OWN_ID)) {
             write(&leader, &[b'k'; 500], &mut leader.consensus.new_batch());
         }
     }

@@ -483,7 +483,7 @@ fn the_leaders_own_clients_cannot_crowd_out_a_followers_writes_and_scripts() {
     let scene = Scene::start();
     let driver = &scene.leader.consensus.driver;
     driver.change_replica(|replica| replica.set_retained_log_bytes(1_000));
-    while driver.with_store_replica(|store_replica| store_replica.can_accept_proposals()) {
+    while driver.with_store_replica(|store_replica| store_replica.has_room()) {
         scene.overwrite_key();
     }
 

@@ -68,7 +68,7 @@ impl Leader {
     }
 
     fn propose(&mut self, request: &AtomicRequest) -> Proposed {
-        self.store_replica.add_to_open_entry(request, self.cluster_ms, &self.store)
+        self.store_replica.add_to_open_entry(1, request, self.cluster_ms, &self.store)
     }
 
     /// Handles a message with these encoded proposals, and without a read.
@@ -295,13 +295,13 @@ fn a_full_leader_gives_each_node_one_reserve_until_it_has_room_again() {
     let three_appends = encode_proposal(&request_of(&[append])).repeat(3);
 
     for _ in 0..2 {
-        while leader.store_replica.can_accept_proposals() {
+        while leader.store_replica.has_room() {
             leader.execute(&[append]);
         }
 
         assert_eq!(leader.handle_forward(&three_appends).results.len(), 2);
         assert_eq!(leader.handle_forward(&three_appends).results.len(), 0);
-        assert!(leader.store_replica.can_accept_forwarded(OTHER_NODE));
+        assert!(leader.store_replica.can_accept_proposals(OTHER_NODE));
 
         leader.commit();
         leader.apply();
