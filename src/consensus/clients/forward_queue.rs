@@ -4,6 +4,13 @@
 //! clients may each add a request to the [`ForwardQueue`]. The link then takes all twenty as one
 //! [`ForwardBatch`], so the busier a follower is, the more requests share a round trip.
 //!
+//! A [full] leader declines some of the writes. Their clients put them back at once, ahead of all
+//! newer requests, while the link pauses its writes for a moment. So the next message starts with
+//! the oldest write again. Reads need no room at the leader, so they pass the queued writes, and go
+//! on during the pause.
+//!
+//! [full]: crate::consensus::state_machine::evaluate#backpressure
+//!
 //! [`super::forward`] has the rules that decide the outcome of each request.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,6 +49,11 @@ impl LeaderRequest {
     #[inline]
     pub(crate) fn is_read_index(&self) -> bool {
         matches!(self, LeaderRequest::ReadIndex)
+    }
+
+    #[inline]
+    pub(crate) fn is_proposal(&self) -> bool {
+        matches!(self, LeaderRequest::Propose(_))
     }
 
     /// Returns how much of a batch's [`FORWARD_BYTES_MAX`] this request uses.
@@ -92,6 +104,15 @@ pub type CompletionHandle = Latch<LeaderOutcome>;
 struct ForwardedRequest {
     request: LeaderRequest,
     completion: CompletionHandle,
+    /// When the client first tried to send the request. The queue is sorted by this time.
+    waiting_since: Instant,
+}
+
+/// Which of the queued requests a link is ready to send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sendable {
+    All,
+    OnlyReads,
 }
 
 /// The requests that no link has taken yet, oldest first.
@@ -111,10 +132,25 @@ impl ForwardQueue {
 
     /// Adds a request, and returns the handle on which to wait for its outcome.
     pub fn push(&self, request: &LeaderRequest) -> CompletionHandle {
+        self.insert(request, Instant::now())
+    }
+
+    /// Like [`ForwardQueue::push`], but goes ahead of requests that are newer than `waiting_since`.
+    pub(crate) fn insert(
+        &self,
+        request: &LeaderRequest,
+        waiting_since: Instant,
+    ) -> CompletionHandle {
         let completion = CompletionHandle::default();
-        let forwarded =
-            ForwardedRequest { request: request.clone(), completion: completion.clone() };
-        lock(&self.requests).push_back(forwarded);
+        let forwarded = ForwardedRequest {
+            request: request.clone(),
+            completion: completion.clone(),
+            waiting_since,
+        };
+
+        let mut queue = lock(&self.requests);
+        let position = queue.partition_point(|queued| queued.waiting_since <= waiting_since);
+        queue.insert(position, forwarded);
         completion
     }
 
@@ -135,11 +171,44 @@ impl ForwardQueue {
         ForwardBatch { requests: queue.drain(..count).collect(), in_flight: Arc::default() }
     }
 
-    /// Like [`ForwardQueue::take_batch`], and records that the batch is in flight to `leader`.
-    pub(crate) fn take_batch_for(&self, leader: NodeId) -> ForwardBatch {
-        let batch = self.take_batch();
+    /// Takes the requests for the next message to `leader`, if there are any, and records that they
+    /// are in flight.
+    pub(crate) fn take_batch_for(
+        &self,
+        leader: NodeId,
+        sendable: Sendable,
+    ) -> Option<ForwardBatch> {
+        let mut batch = match sendable {
+            Sendable::All => self.take_batch(),
+            Sendable::OnlyReads => ForwardBatch::default(),
+        };
+        if !batch.is_removal() {
+            self.move_reads_to(&mut batch);
+        }
+        if batch.requests.is_empty() {
+            return None;
+        }
+
         lock(&self.last_batches).insert(leader, Arc::downgrade(&batch.in_flight));
-        batch
+        Some(batch)
+    }
+
+    /// Any number of reads fit into a message, because they share one read index.
+    fn move_reads_to(&self, batch: &mut ForwardBatch) {
+        let mut queue = lock(&self.requests);
+        for forwarded in mem::take(&mut *queue) {
+            if forwarded.request.is_read_index() {
+                batch.requests.push(forwarded);
+            } else {
+                queue.push_back(forwarded);
+            }
+        }
+    }
+
+    /// Returns the number of requests that are waiting to be sent.
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.requests).len()
     }
 
     /// Whether a batch for `peer` is still waiting for its reply.
@@ -147,8 +216,8 @@ impl ForwardQueue {
         lock(&self.last_batches).get(&peer).is_some_and(|batch| batch.strong_count() > 0)
     }
 
-    /// Completes all queued requests with [`LeaderOutcome::NotAccepted`]. Called when this node has
-    /// become the leader, so that their clients retry locally.
+    /// Completes all queued requests with [`LeaderOutcome::NotAccepted`]. Their clients then retry
+    /// locally if this node has become the leader, and can give up if it is stopping.
     pub fn reject_all(&self) {
         let rejected = mem::take(&mut *lock(&self.requests));
         for forwarded in rejected {
@@ -218,6 +287,19 @@ impl ForwardBatch {
         reply.results.reverse();
         self.complete_all(|request| reply.take_outcome(request));
         Ok(())
+    }
+
+    /// Whether `reply` shows that the leader accepts no more writes at the moment.
+    pub(crate) fn is_declined_by(&self, reply: &PeerReply) -> bool {
+        let PeerReply::Forward(reply) = reply else {
+            return false;
+        };
+        let writes = self.requests.iter().filter(|forwarded| forwarded.request.is_proposal());
+        let has_left_out_writes = reply.results.len() < writes.count();
+
+        // The leader also leaves out writes once its reply is too large. Those can follow at once.
+        let result_bytes: usize = reply.results.iter().map(OpResult::size_bytes).sum();
+        has_left_out_writes && result_bytes <= FORWARD_BYTES_MAX
     }
 
     fn is_removal(&self) -> bool {

@@ -7,14 +7,9 @@
 //!
 //! An `MSET` that is forwarded by a follower, or is part of a transaction, takes the normal path.
 
-use std::time::Instant;
-use std::{mem, thread};
-
-use super::forward::RETRY_DELAY;
 use crate::command::operation::Mutation;
 use crate::command::operation::atomic::evaluate_all;
-use crate::consensus::driver::Driver;
-use crate::consensus::state_machine::evaluate::{OPEN_ENTRY_BYTES_MAX, Proposed};
+use crate::consensus::state_machine::evaluate::OPEN_ENTRY_BYTES_MAX;
 use crate::consensus::state_machine::request::AtomicRequest;
 use crate::consensus::state_machine::unapplied::OpenEntry;
 use crate::store::version::cluster_time_ms;
@@ -29,33 +24,9 @@ pub(crate) fn is_large_mset(request: &AtomicRequest) -> bool {
     is_blind_write && request.len() > OPEN_ENTRY_BYTES_MAX
 }
 
-/// Builds the entry for a request that [`is_large_mset`], and appends it as soon as the leader has
-/// room. Returns `None`, and changes nothing, if this node steps down, begins to stop, or reaches
-/// `deadline` first.
-pub(crate) fn propose(
-    driver: &Driver,
-    request: &AtomicRequest,
-    deadline: Instant,
-) -> Option<Proposed> {
-    let mut entry = build_entry(request)?;
-
-    while driver.is_ready_leader() && !driver.is_stopping() && !driver.must_give_up(deadline) {
-        let proposed = driver.with_store_replica(|store_replica| {
-            if !store_replica.can_accept_proposals(driver.id()) {
-                return None;
-            }
-            Some(store_replica.append_prebuilt(mem::take(&mut entry)))
-        });
-        if proposed.is_some() {
-            return proposed;
-        }
-        thread::sleep(RETRY_DELAY);
-    }
-    None
-}
-
-/// Returns `None` if the request cannot be evaluated. The normal path then reports why.
-fn build_entry(request: &AtomicRequest) -> Option<OpenEntry> {
+/// Builds the entry for a request that [`is_large_mset`]. Returns `None` if the request cannot be
+/// evaluated. The normal path then reports why.
+pub(crate) fn build_entry(request: &AtomicRequest) -> Option<OpenEntry> {
     // No key has to be read, so the callback does nothing.
     let cluster_ms = cluster_time_ms();
     let (writes, _) =

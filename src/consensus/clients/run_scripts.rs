@@ -160,10 +160,13 @@ impl ScriptRunner<'_> {
     }
 
     /// Adds `transaction` to the log, unless this node has stopped accepting proposals in `term`.
+    ///
+    /// The follower's reserve is not checked again. Newer writes of the same message may have used
+    /// it up since the script was accepted, and they must not crowd the script out.
     fn append(&self, transaction: &AtomicRequest, term: Term) -> Option<Proposed> {
         self.driver.with_store_replica(|store_replica| {
             let is_same_term = store_replica.raft.term() == term;
-            if !is_same_term || !store_replica.can_accept_proposals(self.from.id()) {
+            if !is_same_term || !store_replica.can_append() {
                 return None;
             }
 

@@ -492,6 +492,23 @@ fn the_leaders_own_clients_cannot_crowd_out_a_followers_writes_and_scripts() {
     assert_eq!(reply.results, [plain_result(), appended(":2")]);
 }
 
+#[test]
+fn a_newer_write_of_the_same_message_cannot_crowd_out_a_script() {
+    let scene = Scene::start();
+    let driver = &scene.leader.consensus.driver;
+    driver.change_replica(|replica| replica.set_retained_log_bytes(2 * FORWARD_BYTES_MAX));
+    let value = vec![0; FORWARD_BYTES_MAX];
+    let mutations = vec![Mutation::Key(Operation::put(b"large", &value))];
+    let large = AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() };
+    scene.forward(&[large.clone(), large.clone()]);
+    driver.seal_and_persist();
+
+    // The leader is full now, and the large write takes the follower's whole reserve.
+    let reply = scene.forward(&[script(INCREMENT), large]);
+
+    assert_eq!(reply.results, [appended(":1"), plain_result()]);
+}
+
 /// A follower of version 0.10 runs a script again if its reply is the server's promise.
 #[test]
 fn a_script_cannot_promise_that_nothing_was_stored() {

@@ -189,7 +189,8 @@ fn a_write_that_the_leader_has_turned_down_is_forwarded_again() {
     let _client = start_forwarded_write(&follower);
 
     let first_attempt = link.receive();
-    link.reply(PeerReply::Forward(Default::default()));
+    link.decline();
+    link.end_pause();
 
     assert_eq!(link.receive(), first_attempt);
 }
