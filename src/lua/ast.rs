@@ -88,6 +88,22 @@ impl AstNode {
     pub fn leaf(kind: AstKind) -> Self {
         AstNode { kind, children: Vec::new() }
     }
+
+    /// Estimates the memory that this tree takes, without the allocator's overhead.
+    pub fn size_bytes(&self) -> usize {
+        let mut bytes = 0;
+        let mut unvisited = vec![self];
+        while let Some(node) = unvisited.pop() {
+            bytes += node.children.capacity() * size_of::<AstNode>();
+            bytes += match &node.kind {
+                AstKind::Constant(Value::Str(string)) => string.len(),
+                AstKind::Assign(targets) => targets.len() * size_of::<AssignTarget>(),
+                _ => 0,
+            };
+            unvisited.extend(&node.children);
+        }
+        bytes
+    }
 }
 
 impl Drop for AstNode {

@@ -3,7 +3,7 @@
 //! Most tests fill a cluster until it refuses writes, and delete a tenth of the keys. Connections
 //! then take turns to rewrite the rest with values of other lengths, which is hard on an allocator.
 //! At the end, no node may ever have had more resident memory than the rule allows. The other
-//! tests check two short peaks: a burst of writes, and a restart.
+//! tests check a burst of writes, a restart, and the cache of scripts.
 //!
 //! Without optimization, these tests take minutes, so run them with `--profile checks`. Add
 //! `-- --nocapture` to see the figures.
@@ -72,6 +72,41 @@ test_cases! {
     a_restart_fits_after_small_values_were_deleted => check_restart(64, Removal::Delete);
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
     a_restart_fits_after_large_values_were_deleted => check_restart(50_000, Removal::Delete);
+}
+
+/// Each body is long, and stresses another part of a syntax tree.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
+fn a_full_cache_of_long_scripts_fits_and_each_still_runs() {
+    const SCRIPT_COUNT: usize = 500;
+    const TREE_BYTES: usize = 24 * MIB;
+
+    let _alone = lock_measurements();
+    let bodies = [
+        format!("local list = {{{}}}", "1,".repeat(10_000)),
+        format!("local list = {{{}}}", r#""","#.repeat(10_000)),
+        format!("local a {}", " a,a=1".repeat(3_000)),
+    ];
+    let node = Node::memory().start();
+    let mut connection = node.connect();
+
+    let mut sources = Vec::new();
+    let mut hashes = Vec::new();
+    for number in 0..SCRIPT_COUNT {
+        let source = format!("{} return {number}", bodies[number % bodies.len()]);
+        hashes.push(connection.query(&format!("SCRIPT LOAD '{source}'")));
+        sources.push(source);
+    }
+
+    // This script has lost its tree. Sending it again must not evict another script.
+    assert_eq!(connection.query(&format!("EVAL '{}' 0", sources[1])), ":1");
+    for (number, hash) in hashes.iter().enumerate() {
+        connection.check(&format!("SCRIPT EXISTS {hash}; EVALSHA {hash} 0 -> [:1]; :{number}"));
+    }
+
+    let source_bytes: usize = sources.iter().map(String::len).sum();
+    let keys = 0;
+    assert_within_rule(&[node], keys, PROGRAM_BYTES + source_bytes + TREE_BYTES);
 }
 
 fn check_eventual_mode(workload: &Workload) {
