@@ -8,9 +8,11 @@
 
 use std::time::{Duration, Instant};
 
+use super::injection::Fault;
 use super::workload::{ALL_KEYS, PLAIN_KEYS, assert_linearizable, record_history, wait_for_puts};
 use crate::common::{
-    FAULT_INJECTION, Node, RaftCluster, WAIT_TIMEOUT, in_threads, start_in_memory,
+    FAULT_INJECTION, Node, RaftCluster, WAIT_TIMEOUT, in_threads, poll, start_in_memory,
+    under_load, wait_until,
 };
 use crate::linearizability::{Event, Outcome, Recorder, Session};
 
@@ -123,6 +125,64 @@ fn a_graceful_stop_of_the_leader_loses_nothing_and_stalls_no_client() {
     let longest_wait = list_events(&recorder).filter_map(measure_latency).max().unwrap();
     assert!(longest_wait < STALL_MAX, "a client waited {longest_wait:?}");
     assert_linearizable(&recorder, &cluster[cluster.leader()]);
+}
+
+/// A full leader has writes in its line, and its followers have declined writes in their queues. A
+/// change of leader must neither repeat one of those, nor revive one that was reported as failed.
+#[test]
+#[ignore = "writes hundreds of megabytes"]
+fn histories_are_linearizable_while_full_leaders_are_replaced_in_ci() {
+    let options = ["--max-memory=32MiB", FAULT_INJECTION];
+    let log_filter = "info,kvstore::consensus::clients::forward=debug";
+    let nodes = (0..3).map(|_| Node::raft().with(&options).env("RUST_LOG", log_filter));
+    let mut cluster = RaftCluster::from_nodes(nodes);
+    let addresses = cluster.addresses();
+
+    let recorder = record_history(&addresses, ALL_KEYS, SEED, |recorder| {
+        under_load(
+            addresses.len(),
+            |node, should_continue| fill_log(&addresses[node..=node], should_continue),
+            || {
+                for fault in [Fault::Kill, Fault::Pause, Fault::Partition] {
+                    wait_for_puts(recorder, 20);
+                    replace_full_leader(&mut cluster, fault);
+                }
+                wait_for_puts(recorder, 20);
+            },
+        );
+    });
+
+    cluster.wait_until_converged();
+    assert_linearizable(&recorder, &cluster[cluster.leader()]);
+}
+
+/// Keeps sending short requests, each of which adds a whole large value to the log.
+fn fill_log(addresses: &[String], should_continue: impl Fn() -> bool) {
+    let burst = ["SETRANGE filler 500000 x"; 100].join("; ");
+    let unused_recorder = Recorder::new();
+    let mut session = Session::new(&unused_recorder, 0, addresses);
+
+    while should_continue() {
+        // A fault makes some of these fail.
+        let _ = session.send(&burst);
+    }
+}
+
+/// Waits until a leader reports that it is full, and gives it `fault` until another node leads.
+fn replace_full_leader(cluster: &mut RaftCluster, fault: Fault) {
+    let count_reports = |node: &Node| node.log().matches("the leader is full").count();
+    let counts_before: Vec<usize> = cluster.nodes.iter().map(count_reports).collect();
+    let leader = poll("a leader is full", || {
+        let leader = cluster.leader();
+        (count_reports(&cluster[leader]) > counts_before[leader]).then_some(leader)
+    });
+
+    fault.begin(&mut cluster[leader]);
+    wait_until("another node leads", || {
+        let mut others = (0..cluster.nodes.len()).filter(|index| *index != leader);
+        others.any(|index| cluster[index].connect().info("role") == "master")
+    });
+    fault.end(&mut cluster[leader]);
 }
 
 /// Returns the recorded operations on all keys.
