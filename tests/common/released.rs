@@ -9,11 +9,8 @@ use std::sync::OnceLock;
 
 use super::{build_release, command_from, repository, run, skip, target_dir, with_timeout};
 
-/// The release before this version.
-const PREVIOUS_COMMIT: &str = "e74c2eb58916ab261d3e28bbcca4fd1ba8a371d0";
-
-/// The oldest release whose nodes can be replaced with this version one at a time.
-const OLDEST_COMMIT: &str = "c34e776adc34c03a6c277ff1b41dcda56bf4f60b";
+/// Has a line `NAME HASH` for each release.
+const COMMITS: &str = include_str!("../compatibility/commits.txt");
 
 /// Turns off optimization. The server is slower, but builds in about a fifth of the time.
 const FAST_BUILD_ENV: [(&str, &str); 3] = [
@@ -24,17 +21,24 @@ const FAST_BUILD_ENV: [(&str, &str); 3] = [
 
 /// Returns the binary of the previous release, building it if necessary. If its sources are not
 /// available, reports a [`skip`] and returns `None`.
+///
+/// This moves with every release, so a test must not expect it to lack a feature or to have a bug.
 pub fn previous_release() -> Option<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
-    binary_or_skip(BINARY.get_or_init(|| build_commit(PREVIOUS_COMMIT)))
+    binary_or_skip(BINARY.get_or_init(|| build_commit(find_commit("previous_release"))))
 }
 
-/// Like [`previous_release`], for the oldest release from which a rolling upgrade must work.
+/// Like [`previous_release`], for version 0.5, the oldest from which a rolling upgrade must work.
 pub fn oldest_release() -> Option<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
-    binary_or_skip(BINARY.get_or_init(|| build_commit(OLDEST_COMMIT)))
+    binary_or_skip(BINARY.get_or_init(|| build_commit(find_commit("oldest_release"))))
+}
+
+fn find_commit(name: &str) -> &'static str {
+    let hash = COMMITS.lines().find_map(|line| line.strip_prefix(name));
+    hash.expect("commits.txt names this release").trim()
 }
 
 fn binary_or_skip(build: &Result<PathBuf, String>) -> Option<&Path> {

@@ -6,7 +6,6 @@
 # Valgrind counts them in the release itself, which one connection keeps busy with a long pipeline. What a start and the
 # first 10,000 keys cost is subtracted. Counts of one program differ by 0.3 % at most, however busy the machine is.
 set -eu
-base=e74c2eb5
 growth_max=3 # percent
 
 # Requests for each of the 10,000 keys, command, options of the server, name in the table. A peer that is away makes the
@@ -29,6 +28,7 @@ take() { tests/performance/extract_commit.sh "$1" "$compared/source"; }
 
 case $# in
 0)
+    base=$(sed -n 's/^previous_release //p' tests/compatibility/commits.txt)
     git cat-file -e "$base" 2>/dev/null || git fetch --quiet origin "$base" || {
         echo "commit $base is missing in this clone: git fetch --unshallow" >&2
         exit 1
