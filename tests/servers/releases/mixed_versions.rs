@@ -1,5 +1,8 @@
 //! The previous release and this version work together in one cluster, and open each other's data
 //! directories. So a rolling upgrade, or a rollback, loses no write and resurrects no deleted key.
+//!
+//! "Previous" moves with every release. A test that needs a node without some feature therefore
+//! runs the oldest supported release, and has `version_0_5` in its name.
 
 use std::path::Path;
 use std::process::Command;
@@ -91,7 +94,7 @@ fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
 /// An operator may skip releases.
 #[test]
 #[ignore = "builds the oldest supported release"]
-fn a_rolling_upgrade_from_the_oldest_release_works_in_both_modes() {
+fn a_rolling_upgrade_from_version_0_5_works_in_both_modes() {
     let Some(old) = oldest_release() else { return };
     let steps = [0, 1, 2].map(|index| (index, binary()));
 
@@ -108,9 +111,9 @@ fn a_rolling_upgrade_from_the_oldest_release_works_in_both_modes() {
 
 /// A follower forwards `RENAME` as a transaction, so the leader need not know the command.
 #[test]
-#[ignore = "builds the released version"]
-fn a_new_follower_renames_through_an_old_leader() {
-    let Some(old) = previous_release() else { return };
+#[ignore = "builds the oldest supported release"]
+fn a_new_follower_renames_through_a_leader_of_version_0_5() {
+    let Some(old) = oldest_release() else { return };
     let new = binary();
 
     // The first node creates the cluster. The default election timeout lets it stay the leader.
@@ -119,26 +122,34 @@ fn a_new_follower_renames_through_an_old_leader() {
     let mut leader = cluster[0].connect();
     let mut follower = cluster[1].connect();
 
+    let refusal = leader.query("RENAME a b");
+    assert!(refusal.contains("unknown command"), "{refusal}");
+
     follower.check("SET a 1 PXAT 99999999999999; RENAME a b -> +OK; +OK");
     leader.check("MGET a b; PEXPIRETIME b -> [nil, '1']; :99999999999999");
     assert_eq!(leader.info("role"), "master");
 }
 
-/// An old leader takes a forwarded script for a transaction that conflicts. A new leader serves an
-/// old follower's scripts in whichever way that version sends them.
 #[test]
-#[ignore = "builds the released version, and the oldest supported one"]
-fn scripts_on_a_busy_key_count_exactly_under_a_leader_of_either_version() {
-    let Some(previous) = previous_release() else { return };
-    let Some(oldest) = oldest_release() else { return };
+#[ignore = "builds the released version"]
+fn no_script_on_a_busy_key_starves_under_a_leader_of_either_version() {
+    let Some(old) = previous_release() else { return };
     let new = binary();
 
-    assert_eq!(count_starved_scripts(new, previous), 0);
+    assert_eq!(count_starved_scripts(new, old), 0);
+    assert_eq!(count_starved_scripts(old, new), 0);
+}
 
-    // In these clusters, no script runs on the leader, so some may starve.
-    for (leader, follower) in [(previous, new), (oldest, new), (new, oldest)] {
-        count_starved_scripts(leader, follower);
-    }
+/// As a leader, version 0.5 takes a forwarded script for a transaction that conflicts. As a
+/// follower, it forwards none. So scripts may starve, but none may be lost or repeated.
+#[test]
+#[ignore = "builds the oldest supported release"]
+fn scripts_on_a_busy_key_count_exactly_beside_version_0_5() {
+    let Some(old) = oldest_release() else { return };
+    let new = binary();
+
+    count_starved_scripts(old, new);
+    count_starved_scripts(new, old);
 }
 
 #[test]
