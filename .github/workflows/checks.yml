@@ -1,6 +1,6 @@
-# Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows, with its
-# slow checks once a week. Both jobs deny warnings, so they use one version of Rust. The weekly run
-# also tries the newest.
+# Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows. Both deny
+# warnings, so they use one version of Rust. The weekly run also tries the newest, and gives each slow
+# step of .ci/run a job of its own, so that each has its own time limit and no failure hides another.
 name: checks
 on:
   # A branch with a pull request would otherwise be checked twice.
@@ -31,15 +31,36 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --no-self-update --profile minimal -c rustfmt -c clippy
       - run: .ci/run rust lints conventions
-      # With CI=true, a test fails if it has to skip a check. The next job has what those tests need.
+      # With CI=true, a test fails if it has to skip a check. The job `checks` has what those tests need.
       - run: env -u CI cargo test --locked --no-fail-fast
 
+  # Lists the arguments of .ci/run, one for each job of `checks`. The empty one runs the default
+  # steps. The others come from the script itself, so a new slow step cannot be left out.
+  plan:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v5
+      - id: list
+        run: |
+          slow=
+          if [ "$GITHUB_EVENT_NAME" = schedule ]; then slow=$(.ci/run --list-slow); fi
+          steps=$(jq --null-input --compact-output --arg slow "$slow" '[""] + ($slow | split("\n"))')
+          echo "steps=$steps" >>"$GITHUB_OUTPUT"
+
   checks:
-    needs: quick
+    name: ${{ matrix.step || 'checks' }}
+    needs: [quick, plan]
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.plan.outputs.steps) }}
     # A warning from the newest Rust must not cancel the slow checks.
     if: success() || (github.event_name == 'schedule' && !cancelled())
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 90 }}
+    timeout-minutes: ${{ matrix.step && 300 || 90 }}
     container:
       # The tests are written for the versions of the Redis tools in Debian 12.
       image: rust:1.95.0-bookworm
@@ -62,10 +83,11 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target/clients
-          key: checks-${{ hashFiles('Cargo.lock', 'tests/common/clients/.fred/Cargo.lock', '.ci/run') }}
-          restore-keys: checks-
-      - run: .ci/run ${{ github.event_name == 'schedule' && 'everything' || '' }}
+          key: checks-${{ matrix.step }}-${{ hashFiles('Cargo.lock', 'tests/common/clients/.fred/Cargo.lock', '.ci/run') }}
+          restore-keys: checks-${{ matrix.step }}-
+      - run: .ci/run ${{ matrix.step }}
       - uses: actions/upload-artifact@v6
+        if: matrix.step == ''
         with:
           name: book
           path: target/book/html
