@@ -6,14 +6,14 @@
 //!
 //! A [full] leader declines some of the writes. Their clients put them back at once, ahead of all
 //! newer requests, while the link pauses its writes for a moment. So the next message starts with
-//! the oldest write again. Reads need no room at the leader, so they pass the queued writes, and go
-//! on during the pause.
+//! the oldest write again. Requests for a read index need no room at the leader, so they pass the
+//! queued writes, and go on during the pause.
 //!
 //! [full]: crate::consensus::state_machine::evaluate#backpressure
 //!
 //! [`super::forward`] has the rules that decide the outcome of each request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
@@ -118,7 +118,7 @@ pub(crate) enum Sendable {
 /// The requests that no link has taken yet, oldest first.
 #[derive(Debug, Default)]
 pub struct ForwardQueue {
-    requests: Mutex<VecDeque<ForwardedRequest>>,
+    requests: Mutex<Vec<ForwardedRequest>>,
     /// For each leader, the last batch that was taken for it. A batch is in flight until it is
     /// dropped, which a `Weak` can observe.
     last_batches: Mutex<BTreeMap<NodeId, Weak<()>>>,
@@ -182,8 +182,10 @@ impl ForwardQueue {
             Sendable::All => self.take_batch(),
             Sendable::OnlyReads => ForwardBatch::default(),
         };
+
+        // Any number of reads fit into a message, because they share one read index.
         if !batch.is_removal() {
-            self.move_reads_to(&mut batch);
+            batch.requests.extend(self.remove_where(LeaderRequest::is_read_index));
         }
         if batch.requests.is_empty() {
             return None;
@@ -193,16 +195,8 @@ impl ForwardQueue {
         Some(batch)
     }
 
-    /// Any number of reads fit into a message, because they share one read index.
-    fn move_reads_to(&self, batch: &mut ForwardBatch) {
-        let mut queue = lock(&self.requests);
-        for forwarded in mem::take(&mut *queue) {
-            if forwarded.request.is_read_index() {
-                batch.requests.push(forwarded);
-            } else {
-                queue.push_back(forwarded);
-            }
-        }
+    fn remove_where(&self, is_wanted: fn(&LeaderRequest) -> bool) -> Vec<ForwardedRequest> {
+        lock(&self.requests).extract_if(.., |forwarded| is_wanted(&forwarded.request)).collect()
     }
 
     /// Returns the number of requests that are waiting to be sent.
@@ -216,11 +210,18 @@ impl ForwardQueue {
         lock(&self.last_batches).get(&peer).is_some_and(|batch| batch.strong_count() > 0)
     }
 
-    /// Completes all queued requests with [`LeaderOutcome::NotAccepted`]. Their clients then retry
-    /// locally if this node has become the leader, and can give up if it is stopping.
+    /// Completes all queued requests with [`LeaderOutcome::NotAccepted`]. Called when this node has
+    /// become the leader, so that their clients retry locally.
     pub fn reject_all(&self) {
         let rejected = mem::take(&mut *lock(&self.requests));
         for forwarded in rejected {
+            forwarded.completion.open_with(LeaderOutcome::NotAccepted);
+        }
+    }
+
+    /// Like [`ForwardQueue::reject_all`], but only for writes.
+    pub(crate) fn reject_proposals(&self) {
+        for forwarded in self.remove_where(LeaderRequest::is_proposal) {
             forwarded.completion.open_with(LeaderOutcome::NotAccepted);
         }
     }

@@ -10,8 +10,8 @@
 //! - Once the leader has accepted a write of a pipeline, the rest of that batch follows at once. It
 //!   lines up again only if the leader declines one of its writes.
 //! - A script whose keys have changed while it waited is aborted, and runs again. The new attempt
-//!   keeps the age of the old one, and so returns to the front. A write that has reached the front
-//!   in the meantime keeps its turn too.
+//!   keeps the age of the old one, and so returns to the front. The next write in line has been
+//!   woken by then, so for a moment both are trying.
 //!
 //! A follower's clients wait in its [`ForwardQueue`](super::forward_queue::ForwardQueue) instead.
 //!

@@ -3,10 +3,14 @@
 //! Each client starts only once the previous one is known to wait, so their ages do not depend on
 //! the scheduler.
 
-use super::clients::{TestClient, assert_fails_with, set_request, start_follower_read, write};
+use super::clients::{
+    TestClient, assert_fails_with, script_call, set_request, start_follower_read, write,
+};
 use super::links::{TestLink, commit_all, depose, elected_leader, follower_of_node_2};
 use super::*;
 use crate::command::operation::{Mutation, Operation};
+use crate::consensus::clients::forward_queue::LeaderRequest;
+use crate::consensus::clients::forward_script::{self, ScriptOutcome};
 use crate::consensus::state_machine::request::{
     AtomicRequest, FORWARD_BYTES_MAX, decode_proposals,
 };
@@ -54,7 +58,15 @@ fn plain_set<'a>(key: &'a [u8], value: &'a [u8]) -> AtomicRequest<'a> {
 fn line_up(node: &TestNode, key: &'static str, kind: Request) -> TestClient<()> {
     let count_before = count_waiting(node);
     let client = start_client(node, key, kind);
-    wait_until_waiting(node, count_before + 1);
+
+    wait_for("the write to line up", || {
+        let is_in_log = node
+            .consensus
+            .driver
+            .with_store_replica(|replica| replica.find_unapplied(key.as_bytes()).is_some());
+        assert!(!is_in_log, "{key} has skipped the line");
+        (count_waiting(node) > count_before).then_some(())
+    });
     client
 }
 
@@ -128,11 +140,9 @@ fn a_leader_admits_writes_of_every_kind_oldest_first() {
     line_up(&leader, "d", Request::Large);
     line_up(&leader, "e", Request::Small);
 
-    // A newcomer finds room, perhaps before the first in line has noticed it.
     set_budget(&leader, RETAINED_LOG_BYTES);
-    write(&leader, b"new", &mut leader.consensus.new_batch());
 
-    let by_age = ["a", "b", "c", "d", "e", "new"];
+    let by_age = ["a", "b", "c", "d", "e"];
     assert_eq!(sort_by_log_order(&leader, by_age), by_age);
     stop(&leader);
 }
@@ -151,7 +161,23 @@ fn applying_entries_lets_the_waiting_write_succeed() {
 }
 
 #[test]
-fn a_batch_that_has_had_its_turn_does_not_line_up_again() {
+fn large_writes_use_up_the_leaders_reserve_and_leave_that_of_a_follower() {
+    let (leader, _link) = elected_leader(&ModelDisk::default());
+    set_budget(&leader, 2 * FORWARD_BYTES_MAX);
+    let value = vec![0; FORWARD_BYTES_MAX];
+
+    for _ in 0..3 {
+        leader.consensus.new_batch().write(&plain_set(b"k", &value)).expect("accepted");
+    }
+
+    leader.consensus.driver.with_store_replica(|store_replica| {
+        assert!(!store_replica.can_accept_proposals(OWN_ID));
+        assert!(store_replica.can_accept_proposals(2));
+    });
+}
+
+#[test]
+fn new_writes_line_up_even_if_there_is_room_but_a_begun_batch_goes_on() {
     let (leader, _link) = elected_leader(&ModelDisk::default());
     let mut batch = leader.consensus.new_batch();
     write(&leader, b"first", &mut batch);
@@ -159,11 +185,12 @@ fn a_batch_that_has_had_its_turn_does_not_line_up_again() {
     // The test takes the front of the line, so that the line cannot move.
     let now = Instant::now();
     let ticket = leader.consensus.forwarder.waiting_line().wait_for_turn(now, now);
-    line_up(&leader, "new", Request::Small);
+    line_up(&leader, "small", Request::Small);
+    line_up(&leader, "large", Request::Large);
     batch.write(&plain_set(b"second", b"1")).expect("the leader has room");
     drop(ticket);
 
-    let by_age = ["first", "second", "new"];
+    let by_age = ["first", "second", "small", "large"];
     assert_eq!(sort_by_log_order(&leader, by_age), by_age);
     stop(&leader);
 }
@@ -243,6 +270,50 @@ fn the_second_attempt_of_an_aborted_write_keeps_its_age() {
     wait_until_waiting(&follower, 2);
 
     assert_eq!(receive_keys(&mut link), ["old", "new"]);
+    stop(&follower);
+}
+
+#[test]
+fn a_script_keeps_its_age_until_it_is_appended() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    TestClient::spawn(&follower, |consensus| {
+        let mut batch = consensus.new_batch();
+        batch.write(&set_request(b"aborted"))?;
+        for _ in 0..3 {
+            forward_script::forward(&script_call("return"), &mut batch)?;
+        }
+        batch.write(&set_request(b"next"))
+    });
+    assert_eq!(receive_keys(&mut link), ["aborted"]);
+    line_up(&follower, "large", Request::Large);
+    link.report_conflict(2);
+
+    for outcome in
+        [ScriptOutcome::Deferred, ScriptOutcome::Declined, ScriptOutcome::Appended(Vec::new())]
+    {
+        wait_until_waiting(&follower, 2);
+        assert_ne!(receive_keys(&mut link), ["large"]);
+        link.report_result(2, outcome.into_result());
+    }
+
+    wait_until_waiting(&follower, 2);
+    assert_eq!(receive_keys(&mut link), ["large"]);
+    stop(&follower);
+}
+
+#[test]
+fn a_removal_passes_the_queued_writes_and_is_sent_alone() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    line_up(&follower, "a", Request::Small);
+    start_follower_read(&follower);
+    TestClient::spawn(&follower, |consensus| {
+        let deadline = consensus.forwarder.request_deadline();
+        Ok(consensus.forwarder.send_to_leader(&LeaderRequest::RemoveMember(3), deadline))
+    });
+    wait_until_waiting(&follower, 3);
+
+    assert_eq!(link.receive(), PeerRequest::Remove { node_id: 3 });
+    assert_eq!(count_waiting(&follower), 2);
     stop(&follower);
 }
 

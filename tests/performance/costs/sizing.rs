@@ -104,6 +104,9 @@ fn a_full_cache_of_long_scripts_fits_and_each_still_runs() {
         connection.check(&format!("SCRIPT EXISTS {hash}; EVALSHA {hash} 0 -> [:1]; :{number}"));
     }
 
+    // Nor has `EVAL` made it the first to be evicted.
+    connection.check(&format!("EVAL 'return 0' 0; SCRIPT EXISTS {} -> :0; [:1]", hashes[1]));
+
     let source_bytes: usize = sources.iter().map(String::len).sum();
     let keys = 0;
     assert_within_rule(&[node], keys, PROGRAM_BYTES + source_bytes + TREE_BYTES);
