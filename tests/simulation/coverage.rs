@@ -9,6 +9,11 @@
 
 use std::collections::BTreeMap;
 
+/// How many seeds the two main simulations run in an optimized build, to check their coverage. The
+/// rarest event occurs in about one run of a hundred. With far fewer seeds, any change to the nodes
+/// could make all runs miss it by chance.
+pub const COVERAGE_RUNS_MIN: u64 = 1_000;
+
 /// Declares the enum `Event`, and for each `GROUP: A, B;` a constant that lists the group's events.
 /// This way, an event cannot be left out of the lists that the tests check.
 macro_rules! events {

@@ -68,8 +68,8 @@ use std::collections::BTreeSet;
 use kvstore::store::digest::{bucket_of, key_hash, shard_of};
 
 use crate::coverage::{
-    ANTI_ENTROPY_RACES, Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS, EXPIRY_UPDATES, JOINING, NETWORK,
-    OUTAGES, TWO_CLUSTERS,
+    ANTI_ENTROPY_RACES, COVERAGE_RUNS_MIN, Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS,
+    EXPIRY_UPDATES, JOINING, NETWORK, OUTAGES, TWO_CLUSTERS,
 };
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
@@ -84,9 +84,9 @@ fn simulate_random_faults(seed: Seed) -> Coverage {
 
 #[test]
 fn clusters_converge_through_any_faults() {
-    let coverage = assert_seeds_pass(first_seeds(3, 4_000), &simulate_random_faults);
-    coverage.assert_covers(NETWORK, 1_000);
-    coverage.assert_covers(EVENTUAL, 1_000);
+    let coverage = assert_seeds_pass(first_seeds(3, COVERAGE_RUNS_MIN), &simulate_random_faults);
+    coverage.assert_covers(NETWORK, COVERAGE_RUNS_MIN);
+    coverage.assert_covers(EVENTUAL, COVERAGE_RUNS_MIN);
     coverage.assert_covers(EVENTUAL_SIZE_LIMITS, 3);
     coverage.assert_covers(ANTI_ENTROPY_RACES, 3);
 }
@@ -95,8 +95,8 @@ fn clusters_converge_through_any_faults() {
 #[ignore = "takes minutes"]
 fn clusters_converge_through_any_faults_100_000_times() {
     let coverage = assert_seeds_pass(0..100_000, &simulate_random_faults);
-    coverage.assert_covers(NETWORK, 1_000);
-    coverage.assert_covers(EVENTUAL, 1_000);
+    coverage.assert_covers(NETWORK, COVERAGE_RUNS_MIN);
+    coverage.assert_covers(EVENTUAL, COVERAGE_RUNS_MIN);
 }
 
 #[test]

@@ -84,7 +84,8 @@ mod storage;
 mod workload;
 
 use crate::coverage::{
-    Coverage, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_RACES, TRANSFER_SIZE_LIMITS,
+    COVERAGE_RUNS_MIN, Coverage, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_RACES,
+    TRANSFER_SIZE_LIMITS,
 };
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use cluster::Cluster;
@@ -92,9 +93,6 @@ use schedule::{
     join_while_clients_write, join_with_large_values, random_faults,
     random_faults_with_large_values,
 };
-
-/// With fewer runs than this, a rare event may be missing by chance, so coverage is not checked.
-const COVERAGE_RUNS_MIN: u64 = 1_000;
 
 fn simulate(seed: Seed) -> Coverage {
     Cluster::simulate(random_faults, seed, Bug::None)
@@ -107,7 +105,7 @@ fn assert_full_coverage(coverage: &Coverage) {
 
 #[test]
 fn clusters_agree_through_any_faults() {
-    let coverage = assert_seeds_pass(first_seeds(25, 4_000), &simulate);
+    let coverage = assert_seeds_pass(first_seeds(25, COVERAGE_RUNS_MIN), &simulate);
     assert_full_coverage(&coverage);
 }
 
