@@ -1,6 +1,6 @@
-# Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows. Both deny
-# warnings, so they use one version of Rust. The weekly run also tries the newest, and gives each slow
-# step of .ci/run a job of its own, so that each has its own time limit and no failure hides another.
+# Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows. These two jobs
+# deny warnings, so they use one version of Rust. The weekly run also tries the newest. It gives each
+# slow step a job of its own, so that each has its own time limit and no failure hides another.
 name: checks
 on:
   # A branch with a pull request would otherwise be checked twice.
