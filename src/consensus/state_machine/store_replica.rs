@@ -31,7 +31,7 @@ pub struct StoreReplica {
     /// has ended. [`StoreReplica::open_entry`] tells them apart.
     open_entry: Option<OpenEntry>,
     pub(super) unapplied: UnappliedEntries,
-    /// For each node, the bytes that it has added since the leader last had room: see
+    /// For each node, the bytes that it has added since its reserve was renewed: see
     /// [backpressure](super::evaluate#backpressure).
     pub(super) used_reserves: BTreeMap<NodeId, usize>,
     /// Whether a graceful stop has begun.

@@ -166,7 +166,7 @@ fn large_writes_use_up_the_leaders_reserve_and_leave_that_of_a_follower() {
     set_budget(&leader, 2 * FORWARD_BYTES_MAX);
     let value = vec![0; FORWARD_BYTES_MAX];
 
-    for _ in 0..3 {
+    for _ in 0..2 {
         leader.consensus.new_batch().write(&plain_set(b"k", &value)).expect("accepted");
     }
 

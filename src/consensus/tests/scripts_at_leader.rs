@@ -500,7 +500,9 @@ fn a_newer_write_of_the_same_message_cannot_crowd_out_a_script() {
     let value = vec![0; FORWARD_BYTES_MAX];
     let mutations = vec![Mutation::Key(Operation::put(b"large", &value))];
     let large = AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() };
-    scene.forward(&[large.clone(), large.clone()]);
+    for _ in 0..2 {
+        scene.leader.consensus.new_batch().write(&large).expect("the leader has room");
+    }
     driver.seal_and_persist();
 
     // The leader is full now, and the large write takes the follower's whole reserve.

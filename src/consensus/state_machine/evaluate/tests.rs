@@ -16,6 +16,8 @@ use crate::raft::{
 };
 use crate::store::databases::stored_key;
 
+const FOLLOWER_ID: NodeId = 2;
+
 const KEY: &[u8] = b"a";
 const PUT_1: Mutation = Mutation::Key(Operation::put(KEY, b"1"));
 const PUT_2: Mutation = Mutation::Key(Operation::put(KEY, b"2"));
@@ -75,7 +77,8 @@ impl Leader {
     fn handle_forward(&mut self, proposals: &[u8]) -> ForwardReply {
         let Leader { store_replica, store, cluster_ms } = self;
         let wants_read = false;
-        let reply = store_replica.handle_forward(1, wants_read, proposals, *cluster_ms, store);
+        let reply =
+            store_replica.handle_forward(FOLLOWER_ID, wants_read, proposals, *cluster_ms, store);
         reply.expect("the proposals are valid")
     }
 
@@ -286,7 +289,7 @@ fn a_leader_with_too_many_unapplied_bytes_executes_nothing_until_it_has_applied_
 /// Each `APPEND` is short, but its record has the whole value, which is half a reserve.
 #[test]
 fn a_full_leader_gives_each_node_one_reserve_until_it_has_room_again() {
-    const OTHER_NODE: NodeId = 2;
+    const OTHER_NODE: NodeId = 3;
 
     let mut leader = Leader::new();
     leader.store_replica.raft.set_retained_log_bytes(2 * RESERVE_BYTES);
