@@ -13,6 +13,10 @@
 //!   keeps the age of the old one, and so returns to the front. The next write in line has been
 //!   woken by then, so for a moment both are trying.
 //!
+//! The line moves one thread at a time, which is slower than the ordinary path. If new writes
+//! always joined it, a busy leader would never get rid of it (a *convoy*). So they join only until
+//! the writes that were waiting when the leader was last full have left.
+//!
 //! A follower's clients wait in its [`ForwardQueue`](super::forward_queue::ForwardQueue) instead.
 //!
 //! [full]: crate::consensus::state_machine::evaluate#backpressure
@@ -33,6 +37,8 @@ struct WaitingWrite {
     waiting_since: Instant,
     /// Opens when the write reaches the front.
     turn: Latch,
+    /// Whether the leader has been full while this write was in the line.
+    has_lacked_room: bool,
 }
 
 /// Keeps a write in the line. Dropping the ticket lets the next write move up.
@@ -43,9 +49,21 @@ pub(crate) struct Ticket<'a> {
 
 impl WaitingLine {
     /// Returns the number of writes in the line.
-    #[inline]
     pub(crate) fn count(&self) -> usize {
         lock(&self.writes).len()
+    }
+
+    /// Records that the leader has no room for the writes in the line.
+    pub(crate) fn note_full(&self) {
+        for write in lock(&self.writes).iter_mut() {
+            write.has_lacked_room = true;
+        }
+    }
+
+    /// Whether a new write must join the line, even if the leader has room now.
+    #[inline]
+    pub(crate) fn has_backlog(&self) -> bool {
+        lock(&self.writes).iter().any(|write| write.has_lacked_room)
     }
 
     /// Joins the line, and waits until all older writes have left it. Returns `None` at `deadline`.
@@ -58,7 +76,8 @@ impl WaitingLine {
 
         let mut writes = lock(&self.writes);
         let position = writes.partition_point(|write| write.waiting_since <= waiting_since);
-        writes.insert(position, WaitingWrite { waiting_since, turn: ticket.turn.clone() });
+        let turn = ticket.turn.clone();
+        writes.insert(position, WaitingWrite { waiting_since, turn, has_lacked_room: false });
         if position == 0 {
             ticket.turn.open();
         }

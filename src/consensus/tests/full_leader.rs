@@ -184,7 +184,9 @@ fn new_writes_line_up_even_if_there_is_room_but_a_begun_batch_goes_on() {
 
     // The test takes the front of the line, so that the line cannot move.
     let now = Instant::now();
-    let ticket = leader.consensus.forwarder.waiting_line().wait_for_turn(now, now);
+    let line = leader.consensus.forwarder.waiting_line();
+    let ticket = line.wait_for_turn(now, now);
+    line.note_full();
     line_up(&leader, "small", Request::Small);
     line_up(&leader, "large", Request::Large);
     batch.write(&plain_set(b"second", b"1")).expect("the leader has room");
@@ -192,6 +194,22 @@ fn new_writes_line_up_even_if_there_is_room_but_a_begun_batch_goes_on() {
 
     let by_age = ["first", "second", "small", "large"];
     assert_eq!(sort_by_log_order(&leader, by_age), by_age);
+    stop(&leader);
+}
+
+#[test]
+fn the_backlog_ends_with_the_last_write_that_has_lacked_room() {
+    let (leader, _link) = full_leader();
+    let line = leader.consensus.forwarder.waiting_line();
+    line_up(&leader, "a", Request::Small);
+    wait_for("the backlog", || line.has_backlog().then_some(()));
+
+    set_budget(&leader, RETAINED_LOG_BYTES);
+    let now = Instant::now();
+    wait_until_waiting(&leader, 0);
+    let _latecomer = line.wait_for_turn(now, now).expect("the line is empty");
+
+    assert!(!line.has_backlog());
     stop(&leader);
 }
 
