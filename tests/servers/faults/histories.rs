@@ -132,6 +132,9 @@ fn a_graceful_stop_of_the_leader_loses_nothing_and_stalls_no_client() {
 #[test]
 #[ignore = "writes hundreds of megabytes"]
 fn histories_are_linearizable_while_full_leaders_are_replaced_in_ci() {
+    // Together, they have about twice the budget of 8 MiB in flight.
+    const FILLERS: usize = 9;
+
     let options = ["--max-memory=32MiB", FAULT_INJECTION];
     let log_filter = "info,kvstore::consensus::clients::forward=debug";
     let nodes = (0..3).map(|_| Node::raft().with(&options).env("RUST_LOG", log_filter));
@@ -140,8 +143,10 @@ fn histories_are_linearizable_while_full_leaders_are_replaced_in_ci() {
 
     let recorder = record_history(&addresses, ALL_KEYS, SEED, |recorder| {
         under_load(
-            addresses.len(),
-            |node, should_continue| fill_log(&addresses[node..=node], should_continue),
+            FILLERS,
+            |client, should_continue| {
+                fill_log(&addresses[client % addresses.len()], should_continue)
+            },
             || {
                 for fault in [Fault::Kill, Fault::Pause, Fault::Partition] {
                     wait_for_puts(recorder, 20);
@@ -157,10 +162,11 @@ fn histories_are_linearizable_while_full_leaders_are_replaced_in_ci() {
 }
 
 /// Keeps sending short requests, each of which adds a whole large value to the log.
-fn fill_log(addresses: &[String], should_continue: impl Fn() -> bool) {
-    let burst = ["SETRANGE filler 500000 x"; 100].join("; ");
+fn fill_log(address: &str, should_continue: impl Fn() -> bool) {
+    let burst = ["SETRANGE filler 500000 x"; 4].join("; ");
     let unused_recorder = Recorder::new();
-    let mut session = Session::new(&unused_recorder, 0, addresses);
+    let addresses = [address.to_string()];
+    let mut session = Session::new(&unused_recorder, 0, &addresses);
 
     while should_continue() {
         // A fault makes some of these fail.
