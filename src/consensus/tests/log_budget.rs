@@ -73,6 +73,8 @@ fn a_burst_of_writes_leaves_room_for_a_follower_that_is_just_behind() {
             write(&leader, &[b'k'; 500], &mut leader.consensus.new_batch());
         }
     }
+    let has_room = driver.with_store_replica(|store_replica| store_replica.has_room());
+    assert!(!has_room, "the burst has not filled the small budget");
     commit_all(&leader, &mut link);
     leader.consensus.applier.apply_entries();
 
