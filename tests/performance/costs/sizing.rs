@@ -90,24 +90,18 @@ fn a_full_cache_of_long_scripts_fits_and_each_still_runs() {
     let node = Node::memory().start();
     let mut connection = node.connect();
 
-    let mut sources = Vec::new();
+    let mut source_bytes = 0;
     let mut hashes = Vec::new();
     for number in 0..SCRIPT_COUNT {
         let source = format!("{} return {number}", bodies[number % bodies.len()]);
         hashes.push(connection.query(&format!("SCRIPT LOAD '{source}'")));
-        sources.push(source);
+        source_bytes += source.len();
     }
 
-    // This script has lost its tree. Sending it again must not evict another script.
-    assert_eq!(connection.query(&format!("EVAL '{}' 0", sources[1])), ":1");
     for (number, hash) in hashes.iter().enumerate() {
         connection.check(&format!("SCRIPT EXISTS {hash}; EVALSHA {hash} 0 -> [:1]; :{number}"));
     }
 
-    // Nor has `EVAL` made it the first to be evicted.
-    connection.check(&format!("EVAL 'return 0' 0; SCRIPT EXISTS {} -> :0; [:1]", hashes[1]));
-
-    let source_bytes: usize = sources.iter().map(String::len).sum();
     let keys = 0;
     assert_within_rule(&[node], keys, PROGRAM_BYTES + source_bytes + TREE_BYTES);
 }

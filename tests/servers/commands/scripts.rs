@@ -382,3 +382,26 @@ fn generate_key_change(random: &mut Random) -> Vec<&'static str> {
 fn remove_unstable_signs(reply: &str) -> String {
     reply.replace("-nan", "nan").replace("num-0'", "num0'")
 }
+
+/// A few long scripts make the cache drop its syntax trees, which must change no reply.
+#[test]
+fn a_loaded_script_that_is_parsed_again_stays_loaded() {
+    const LONG_SCRIPTS: usize = 8;
+    const CACHED_SCRIPTS_MAX: usize = 500;
+
+    let node = Node::memory().start();
+    let mut connection = node.connect();
+    let hash = connection.query("SCRIPT LOAD 'return -1'");
+    let other_hash = connection.query("SCRIPT LOAD 'return -2'");
+
+    let long_body = format!("local list = {{{}}}", "1,".repeat(17_000));
+    for number in 0..LONG_SCRIPTS {
+        connection.query(&format!("SCRIPT LOAD '{long_body} return {number}'"));
+    }
+    connection.check(&format!("EVAL 'return -1' 0; EVALSHA {other_hash} 0 -> :-1; :-2"));
+
+    for number in 0..CACHED_SCRIPTS_MAX {
+        connection.check(&format!("EVAL 'return {number}' 0 -> :{number}"));
+    }
+    connection.check(&format!("SCRIPT EXISTS {hash} {other_hash} -> [:1, :1]"));
+}
