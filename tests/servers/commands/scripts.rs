@@ -387,10 +387,8 @@ fn remove_unstable_signs(reply: &str) -> String {
 #[test]
 fn a_loaded_script_that_is_parsed_again_stays_loaded() {
     const LONG_SCRIPTS: usize = 8;
-    const CACHED_SCRIPTS_MAX: usize = 500;
 
-    let node = Node::memory().start();
-    let mut connection = node.connect();
+    let (_server, mut connection) = start_and_connect(&[]);
     let hash = connection.query("SCRIPT LOAD 'return -1'");
     let other_hash = connection.query("SCRIPT LOAD 'return -2'");
 
@@ -400,8 +398,6 @@ fn a_loaded_script_that_is_parsed_again_stays_loaded() {
     }
     connection.check(&format!("EVAL 'return -1' 0; EVALSHA {other_hash} 0 -> :-1; :-2"));
 
-    for number in 0..CACHED_SCRIPTS_MAX {
-        connection.check(&format!("EVAL 'return {number}' 0 -> :{number}"));
-    }
+    overfill_script_cache(&mut connection);
     connection.check(&format!("SCRIPT EXISTS {hash} {other_hash} -> [:1, :1]"));
 }
