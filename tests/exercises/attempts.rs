@@ -43,6 +43,30 @@ fn a_method_that_does_not_return_is_reported_with_its_event() {
     learner.check(6).expect(1, &format!("…\n{report}\n…Chapter 6: not yet\n"), "");
 }
 
+/// On a busy machine, printing a backtrace can take longer than an event may. Here, the cleanup
+/// after the first panic takes that long.
+#[test]
+#[ignore = "compiles a simulation, and waits for twelve seconds"]
+fn a_slow_panic_is_not_taken_for_an_endless_loop() {
+    require!(can_patch("third.rs", &["src/book/patches/tasks/6.patch"]));
+    let check = "if reply.term < self.term {";
+    let slow_panic = r#"if reply.term > 0 {
+        static FIRST: std::sync::Once = std::sync::Once::new();
+        struct Slow;
+        impl Drop for Slow {
+            fn drop(&mut self) { FIRST.call_once(|| thread::sleep(Duration::from_secs(12))); }
+        }
+        let _slow = Slow;
+        panic!("my mistake");
+    }"#;
+    let attempt =
+        replace_once(&read_book_file("third.rs"), check, &format!("{slow_panic} {check}"));
+    let learner = Learner::new();
+    learner.write("my_tasks/6/third.rs", &attempt);
+
+    learner.check(6).expect(1, "…fails after …my mistake…Chapter 6: not yet\n", "");
+}
+
 /// The node opens its port only once this test has seen the panic. So if the panic were held back
 /// until the verdict, the step would fail.
 #[test]
