@@ -323,7 +323,7 @@ fn a_stopping_follower_does_not_retry_a_refused_write() {
     link.receive();
 
     follower.consensus.driver.mark_stopping();
-    link.reply(PeerReply::Forward(ForwardReply::default()));
+    link.decline();
 
     wait_for("the refusal", || {
         assert_eq!(link.try_receive(), None);

@@ -12,7 +12,7 @@ use crate::consensus::clients::forward::RETRY_DELAY;
 use crate::consensus::clients::forward_script::{self, ScriptCall, ScriptOutcome};
 use crate::consensus::state_machine::request::Proposal;
 use crate::node::{ConnectionState, Node};
-use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
+use crate::peers::messages::raft_messages::AppendedRange;
 use crate::protocol::resp::client::encode_request;
 use crate::server::connection::serve_connection;
 use crate::server::session::ClientSession;
@@ -288,8 +288,7 @@ fn a_script_that_no_leader_has_accepted_is_not_in_doubt() {
     let mut scene = Scene::with_forwarded_script(&[]);
     scene.follower.consensus.driver.mark_stopping();
 
-    let not_accepted = ForwardReply { term: FOLLOWER_TERM, ..ForwardReply::default() };
-    scene.link.reply(PeerReply::Forward(not_accepted));
+    scene.link.decline();
 
     let replies = scene.read_replies();
     assert!(replies[0].ends_with("(not stored)"), "{replies:?}");
