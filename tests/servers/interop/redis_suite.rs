@@ -29,12 +29,13 @@ fn the_protocol_and_quit_tests_of_redis_pass() {
     suite.args(["--baseport", &(free_ports(RUNNER_PORTS) + RUNNER_PORTS).to_string()]);
     suite.current_dir(clients_folder().join("redis-source"));
     suite.arg("--skipfile").arg(skip_file.path());
+    // The suite colours its output for some types of terminal.
+    suite.env_remove("TERM");
     let printed = run(&mut suite, "").success();
 
     let expected = [("ok", PASSING_TESTS), ("skip", skipped.len()), ("err", 0), ("exception", 0)];
     for (outcome, count) in expected {
-        // The suite prints `[ok]: name`, with an escape sequence that ends the word's colour.
-        let marker = format!("{outcome}\u{1b}[0m]: ");
+        let marker = format!("[{outcome}]: ");
         assert_eq!(printed.matches(&marker).count(), count, "{outcome}: {printed}");
     }
     assert_has(&printed, "All tests passed without errors!");
