@@ -7,7 +7,7 @@
 //! A folder or a file can be run alone: `cargo test --test servers server::limits::`.
 //!
 //! A test whose name ends in `_in_ci` is too slow for `cargo test`, so `.ci/run` runs it with an
-//! optimized build. The other ignored tests run with `.ci/run everything`.
+//! optimized build. `.ci/run everything` runs all ignored tests.
 
 mod client;
 mod commands;
