@@ -6,6 +6,10 @@
 //! The groups `JOINING`, `OUTAGES` and `…_SIZE_LIMITS` have schedules that aim at their events, so
 //! even the few seeds of a debug build must reach those. They must also reach the `…_RACES`, in
 //! which a client writes a key on which a background job is working.
+//!
+//! One fault can be a step of another: restoring a backup also crashes the node. Such a fault is
+//! counted where the schedule chooses it. If the method `crash` counted it, restores would still
+//! reach the event after the schedule had stopped choosing crashes.
 
 use std::collections::BTreeMap;
 
@@ -30,9 +34,10 @@ events! {
     NETWORK: MessageLost, MessageDuplicated, MessageDelayed, PairPartitioned, OneWayPartition,
         NodeReplaced;
 
-    EVENTUAL: RestartWithData, RestartEmpty, PowerLossLostWrites, BackupRestored, NodeForgotten,
-        NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone, TombstoneDropped, ClockSetForward,
-        ClockSetBack, IdleWithWrongClocks, InboundClosed, LinkRefused, WaitConfirmed;
+    EVENTUAL: Crashed, AllNodesStalled, RestartWithData, RestartEmpty, PowerLossLostWrites,
+        BackupRestored, NodeForgotten, NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone,
+        TombstoneDropped, ClockSetForward, ClockSetBack, IdleWithWrongClocks, InboundClosed,
+        LinkRefused, WaitConfirmed;
     EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated, QueueOverflowed;
     EXPIRY_UPDATES: ValueMissing;
     TWO_CLUSTERS: DirectoryCopied;
@@ -49,7 +54,8 @@ events! {
         ReadFailed, ReadPipelinedAfterWrite, MissingKeyDeleted, TransactionAborted,
         WatchedKeyOverwritten, Flushed, WriteForwarded, ReadForwarded, ForwardInterrupted,
         ForwardRefused, ForwardResubmitted, ForwardTimedOutInQueue, SiteLostPower, NewClusterForced,
-        SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped;
+        SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped,
+        NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest;
     RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;

@@ -46,14 +46,7 @@ impl Cluster {
 
     /// Makes a node's wall clock jump, so that it is `skew_ms` ahead of the true time.
     pub fn set_skew(&mut self, index: NodeIndex, skew_ms: i64) {
-        let machine = &mut self.nodes[index].machine;
-        if skew_ms > machine.skew_ms {
-            self.net.count(Event::ClockSetForward);
-        } else {
-            self.net.count(Event::ClockSetBack);
-        }
-
-        machine.set_skew(skew_ms);
+        self.nodes[index].machine.set_skew(skew_ms);
         self.update_clocks();
     }
 }
@@ -150,18 +143,21 @@ impl Cluster {
         self.restart(index);
     }
 
-    /// Replaces a node with a new, empty one at the same address. Does nothing unless the node is a
-    /// durable member that is down.
-    pub fn replace(&mut self, index: NodeIndex) {
+    /// Returns whether a node is a durable member that is down.
+    pub fn can_replace(&self, index: NodeIndex) -> bool {
         let node = &self.nodes[index];
-        if node.is_up || !node.is_member() {
+        !node.is_up && node.is_member()
+    }
+
+    /// Replaces a node with a new, empty one at the same address, if [`Self::can_replace`] allows.
+    pub fn replace(&mut self, index: NodeIndex) {
+        if !self.can_replace(index) {
             return;
         }
         self.net.trace(format_args!("node {index} is replaced"));
-        self.net.count(Event::NodeReplaced);
         self.history.has_lost_member = true;
 
-        let mut machine = node.machine.clone();
+        let mut machine = self.nodes[index].machine.clone();
         self.replaced_ids.push(machine.node_id);
         self.excuse_lost_writes(index, &KeyValueStore::new());
 

@@ -86,8 +86,18 @@ impl Cluster {
     fn inject(&mut self, fault: Fault, victim: NodeIndex) {
         self.net.trace(format_args!("fault {fault:?} at node {}", id_of(victim)));
         match fault {
-            Fault::PowerLoss(disconnect) => self.lose_power(victim, disconnect),
-            Fault::Kill => self.kill(victim),
+            Fault::PowerLoss(disconnect) => {
+                let event = match disconnect {
+                    Disconnect::Noticed => Event::PowerLost,
+                    Disconnect::Silent => Event::PowerLostSilently,
+                };
+                self.net.count_if(event, self.nodes[victim].is_up);
+                self.lose_power(victim, disconnect);
+            }
+            Fault::Kill => {
+                self.net.count_if(Event::Killed, self.nodes[victim].is_up);
+                self.kill(victim);
+            }
             Fault::StartAllNodes => {
                 for node in self.node_indexes() {
                     self.start_if_down(node);
@@ -181,7 +191,6 @@ impl Cluster {
         if !self.nodes[node].is_up {
             return;
         }
-        self.net.count(Event::Killed);
         self.stop(node, 0, Disconnect::Noticed);
     }
 
@@ -194,7 +203,6 @@ impl Cluster {
         let unsynced_records = disk.end() - disk.synced;
         let lost_records = self.net.below(unsynced_records + 1);
 
-        self.net.count(Event::PowerLost);
         self.net.count_if(Event::UnsyncedRecordsLost, lost_records > 0);
         self.stop(node, lost_records, disconnect);
     }

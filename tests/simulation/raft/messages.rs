@@ -192,6 +192,7 @@ impl Cluster {
         // This is the worst moment for a crash: the node may just have promised something that is
         // not on its disk. Faults between steps would seldom hit it.
         if is_raft_request && self.net.one_in(self.settings.requests_per_crash) {
+            self.net.count(Event::PowerLostAfterRequest);
             self.lose_power(node, Disconnect::Noticed);
             self.start_if_down(node);
         }

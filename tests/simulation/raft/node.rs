@@ -16,6 +16,7 @@ use super::links::{Acknowledgement, Link};
 use super::machine::{Disk, Machine, Store};
 use super::messages::ExchangeId;
 use super::storage::PendingSync;
+use crate::coverage::Event;
 use crate::network::NodeIndex;
 
 /// What the simulation keeps about a node besides its [`Machine`], even while the node is down.
@@ -164,6 +165,7 @@ impl Cluster {
             self.start_if_down(node);
         }
         if self.nodes[node].kill_at_ms.is_some_and(|due_ms| now_ms >= due_ms) {
+            self.net.count(Event::NewLeaderKilled);
             self.kill(node);
             self.nodes[node].start_at_ms = Some(self.net.time_within(3_000));
         }

@@ -120,7 +120,10 @@ fn inject_fault(cluster: &mut Cluster, topology: Topology) {
     match cluster.net.below(24) {
         0..4 => cluster.partition(node, &[other]),
         4..8 => cluster.heal_partitions(),
-        8..10 => cluster.crash(node),
+        8..10 if cluster.nodes[node].is_up => {
+            cluster.net.count(Event::Crashed);
+            cluster.crash(node);
+        }
         10..14 => cluster.restart(node),
         // In the other topologies, the remaining nodes might have no way to find each other.
         14 if topology == Topology::FullMesh && node != other => {
@@ -129,22 +132,34 @@ fn inject_fault(cluster: &mut Cluster, topology: Topology) {
         }
         15 => {
             // All nodes stall: time passes, but nothing runs.
+            cluster.net.count(Event::AllNodesStalled);
             cluster.net.now_ms = cluster.net.time_within(50_000);
             cluster.update_clocks();
         }
         16 if node != other => cluster.add_firewall(node, other),
-        17..19 => {
-            let range_ms = CLOCK_BEHIND_MS_MAX + clock_ahead_ms_max(cluster.bug);
-            let skew_ms = cluster.net.below(range_ms as u64) as i64 - CLOCK_BEHIND_MS_MAX;
-            cluster.set_skew(node, skew_ms);
-        }
+        17..19 => set_random_skew(cluster, node),
         19 => cluster.lose_power(node),
         20 if cluster.nodes[node].is_durable() && cluster.nodes[node].is_up => {
             back_up_and_restore_later(cluster, node);
         }
-        21 => cluster.replace(node),
+        21 if cluster.can_replace(node) => {
+            cluster.net.count(Event::NodeReplaced);
+            cluster.replace(node);
+        }
         _ => {}
     }
+}
+
+/// Makes a node's wall clock jump forward or back.
+fn set_random_skew(cluster: &mut Cluster, index: NodeIndex) {
+    let range_ms = CLOCK_BEHIND_MS_MAX + clock_ahead_ms_max(cluster.bug);
+    let skew_ms = cluster.net.below(range_ms as u64) as i64 - CLOCK_BEHIND_MS_MAX;
+
+    let old_skew_ms = cluster.nodes[index].machine.skew_ms;
+    cluster.net.count_if(Event::ClockSetForward, skew_ms > old_skew_ms);
+    cluster.net.count_if(Event::ClockSetBack, skew_ms < old_skew_ms);
+
+    cluster.set_skew(index, skew_ms);
 }
 
 /// Backs up a node, lets the cluster work for a while, and then restores the backup.
