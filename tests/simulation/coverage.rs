@@ -7,9 +7,9 @@
 //! even the few seeds of a debug build must reach those. They must also reach the `…_RACES`, in
 //! which a client writes a key on which a background job is working.
 //!
-//! One fault can be a step of another: restoring a backup also crashes the node. Such a fault is
-//! counted where the schedule chooses it. If the method `crash` counted it, restores would still
-//! reach the event after the schedule had stopped choosing crashes.
+//! One fault can be a step of another: restoring a backup also crashes the node. So `Crashed` is
+//! counted where the schedule chooses a crash, not in the method `crash`. Otherwise restores would
+//! reach that event even if the schedule never chose a crash.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ events! {
     EVENTUAL: Crashed, AllNodesStalled, RestartWithData, RestartEmpty, PowerLossLostWrites,
         BackupRestored, NodeForgotten, NodeWithoutSeeds, ValueExpired, TombstoneDroppedAlone,
         TombstoneDropped, ClockSetForward, ClockSetBack, IdleWithWrongClocks, InboundClosed,
-        LinkRefused, WaitConfirmed;
+        LinkRefused, WaitConfirmed, RestartDuringFaults;
     EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated, QueueOverflowed;
     EXPIRY_UPDATES: ValueMissing;
     TWO_CLUSTERS: DirectoryCopied;
@@ -55,7 +55,7 @@ events! {
         WatchedKeyOverwritten, Flushed, WriteForwarded, ReadForwarded, ForwardInterrupted,
         ForwardRefused, ForwardResubmitted, ForwardTimedOutInQueue, SiteLostPower, NewClusterForced,
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped,
-        NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest;
+        NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest, TransferDelayed;
     RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;

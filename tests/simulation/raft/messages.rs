@@ -151,7 +151,7 @@ impl Cluster {
 
         let mut delay_ms = 1 + net.below(quality.latency_ms_max);
         if net.one_in(messages_per_delay) {
-            net.count(Event::MessageDelayed);
+            net.count(if is_transfer { Event::TransferDelayed } else { Event::MessageDelayed });
             delay_ms += net.below(8_000);
         }
         net.deliver_after(delay_ms, message);

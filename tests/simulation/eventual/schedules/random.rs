@@ -124,7 +124,10 @@ fn inject_fault(cluster: &mut Cluster, topology: Topology) {
             cluster.net.count(Event::Crashed);
             cluster.crash(node);
         }
-        10..14 => cluster.restart(node),
+        10..14 if !cluster.nodes[node].is_up => {
+            cluster.net.count(Event::RestartDuringFaults);
+            cluster.restart(node);
+        }
         // In the other topologies, the remaining nodes might have no way to find each other.
         14 if topology == Topology::FullMesh && node != other => {
             cluster.crash(other);
