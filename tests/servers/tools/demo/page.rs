@@ -183,8 +183,11 @@ fn the_eventual_demo_accounts_for_every_lost_increment_whichever_links_are_cut()
             let title = format!("That cost {} acknowledged", demo.audit() - lost_before);
             browser.text("#guide-title").starts_with(&title)
         });
-        assert_has(browser.text("#guide-text"), "so two increments became one");
-        assert_has(browser.text("#guide-text"), "the last write wins");
+
+        // The page can know the loss before it has seen one copy replace another, which is where
+        // it gets its example.
+        let explanation = wait_for_part(&browser, "#guide-text", "so two increments became one");
+        assert_has(explanation, "the last write wins");
         assert_fits_without_scrolling(&browser);
     }
 }
