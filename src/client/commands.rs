@@ -149,7 +149,13 @@ impl Client {
     /// Like [`Client::put_if_absent`], but the value expires after `ttl`.
     ///
     /// This acquires a *lease*: a lock that is released by itself if its holder crashes. Store a
-    /// value that is unique to the holder, and release it with [`Client::delete_if_equal`].
+    /// new random value each time, and release the lock by passing that value to
+    /// [`Client::delete_if_equal`]. If a holder reused its value, a delayed release could delete
+    /// its next lease.
+    ///
+    /// After [`Error::OutcomeUnknown`], a retry may return `false` because the first attempt has
+    /// taken the lock. "Retrying after an error" in `src/book/manual/clients.md` has a command that
+    /// recognizes this case.
     pub fn put_if_absent_with_ttl(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -26,7 +26,7 @@ use super::failure::{Failure, FailureKind, TIMEOUT_ADVICE};
 use super::session::{is_outcome_unknown, is_write};
 use super::usage::RecordedConnection;
 use super::{Client, Response, SetupTime, should_try_next_server};
-use crate::base::error::{Error, Result};
+use crate::base::error::{Error, OUTCOME_UNKNOWN, Result};
 
 /// How often requests are sent all at once, before they are sent one at a time.
 const PIPELINED_ATTEMPTS_MAX: usize = 2;
@@ -105,8 +105,8 @@ impl Client {
 
         Err(Error::OutcomeUnknown(format!(
             "{}. The server that got the batch may still execute it, which would undo later writes \
-             to those keys. Stop that server or wait until it replies, and then run this command \
-             again{advice}",
+             to those keys ({OUTCOME_UNKNOWN}). Stop that server or wait until it replies, and \
+             then run this command again{advice}",
             causes.join(", and ")
         )))
     }

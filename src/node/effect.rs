@@ -134,8 +134,8 @@ fn outcome_unknown(error: Refusal) -> Refusal {
     let cause = strip_promise(&error.message).unwrap_or(&error.message);
 
     let message = format!(
-        "{OUTCOME_UNKNOWN}: the request may have taken effect, in whole or in part, so check with \
-         a read before you repeat it. It failed with: {cause}"
+        "{OUTCOME_UNKNOWN}: the request may have taken effect, in whole or in part, so retry only \
+         if it is safe to execute twice. It failed with: {cause}"
     );
     Refusal { code: Code::OutcomeUnknown, message }
 }

@@ -105,8 +105,8 @@ impl Refusals {
         Error::refused_as(
             Code::OutcomeUnknown,
             format!(
-                "{OUTCOME_UNKNOWN}: {cause}, but the request may still take effect; check with a \
-                 read before you repeat it"
+                "{OUTCOME_UNKNOWN}: {cause}, but the request may still take effect; retry only if \
+                 it is safe to execute twice"
             ),
         )
     }
