@@ -1,6 +1,6 @@
 //! Parsers for the data commands that take options or times.
 //!
-//! `SET lock me NX EX 30` has two options, which may come in any order and case. The parsers follow
+//! `SET name Al NX EX 30` has two options, which may come in any order and case. The parsers follow
 //! Redis in which combinations they accept, and in which error they report first if a request has
 //! several mistakes.
 
