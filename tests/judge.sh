@@ -5,6 +5,7 @@
 #     tests/judge.sh --sharding COMMAND …     run the second track, steps 12 and 13
 #     tests/judge.sh --consensus COMMAND …    run the third track, steps 14 to 17
 #     tests/judge.sh STEP COMMAND …           run only this step, such as the optional step 18
+#     tests/judge.sh task-3 COMMAND …         run the step that task 3 adds; also for 4, 5 and 9
 #
 # The exit code is 0 if all steps pass, 1 if a promise is broken, and 2 if the judge cannot run.
 

@@ -1,16 +1,46 @@
 //! A learner whose attempt at a task is wrong can find out why.
 
+use std::fs;
 use std::process::Command;
 
 use super::patches::{apply_patch, can_patch};
 use super::tasks::Learner;
 use super::{Compiler, read_book_file};
-use crate::common::{ChildGuard, assert_like, lines_of, require, run, spawn};
+use crate::common::{ChildGuard, assert_like, lines_of, repository, require, run, spawn};
 
 #[track_caller]
 fn replace_once(source: &str, old: &str, new: &str) -> String {
     assert_eq!(source.matches(old).count(), 1, "occurrences of {old}");
     source.replace(old, new)
+}
+
+/// Undoes the wrapping of a paragraph, or of a string literal.
+fn join_lines(text: &str) -> String {
+    let words: Vec<&str> = text.split_whitespace().filter(|word| *word != "\\").collect();
+    words.join(" ")
+}
+
+/// A learner must be able to find a broken promise on the task's page.
+#[test]
+#[ignore = "reads the chapters as text, which a reader's note can change"]
+fn the_judge_quotes_the_promises_of_a_task_from_its_chapter() {
+    for (file, page) in [
+        ("restarts.rs", "first.md"),
+        ("tombstones.rs", "second.md"),
+        ("numbers.rs", "merging.md"),
+        ("sessions.rs", "raft_clients.md"),
+    ] {
+        let path = repository().join("tests/exercises/your_turn").join(file);
+        let source = fs::read_to_string(path).expect(file);
+        let chapter = join_lines(&read_book_file(page));
+
+        let definitions: Vec<&str> = source.split("Promise::OfTask(").skip(1).collect();
+        assert!(!definitions.is_empty(), "{file} has no promises");
+        for definition in definitions {
+            let promise = join_lines(definition.split('"').nth(1).expect(file));
+            assert!(chapter.contains(&promise), "{page} does not say: {promise}");
+        }
+    }
 }
 
 #[test]
@@ -94,8 +124,10 @@ fn the_first_panic_is_shown_at_once_and_changes_no_verdict() {
 
     let panic = format!("Node 1 has panicked at my_tasks/3/first.rs:{line_number}:…my mistake");
     assert_like(&report, format!("…{panic}\n…right: 2\nA panic …Chapter 3: passed\n"));
-    // The step restarts the node, which panics each time.
-    assert_eq!(report.matches("my mistake").count(), 1, "{report}");
+
+    // Step 4 restarts the node, which panics each time.
+    let (step_4, _) = report.split_once("4. Crash recovery: passed").expect(&report);
+    assert_eq!(step_4.matches("my mistake").count(), 1, "{report}");
 }
 
 /// `practical/mod.rs` has the read that waits for every node.

@@ -17,7 +17,7 @@
 //! These tests apply the lessons' patches through `patches.rs`.
 //!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
-//! `judge.rs`, and consists of the other files in this folder.
+//! `judge.rs`, and consists of the modules that it declares.
 
 mod attempts;
 mod hints;

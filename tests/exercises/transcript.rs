@@ -198,6 +198,21 @@ impl Transcript {
         events
     }
 
+    /// Returns the latest event for each of these requests to `node`.
+    pub fn find_last_requests(&self, node: NodeNumber, requests: &[&str]) -> Vec<Event> {
+        let events = self.events.lock().unwrap();
+
+        let mut found = Vec::new();
+        for wanted in requests {
+            let last = events.others.iter().rfind(|event| match &event.kind {
+                EventKind::Request { request, .. } => request == wanted && event.node == Some(node),
+                _ => false,
+            });
+            found.extend(last.cloned());
+        }
+        found
+    }
+
     /// Builds the report for a broken promise, with the last events about these keys as evidence.
     pub fn report(&self, promise: Promise, keys: &[&str], expected: &str) -> BrokenPromise {
         let mut seen = HashSet::new();

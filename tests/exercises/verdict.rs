@@ -8,7 +8,8 @@ use crate::transcript::{Detail, Event, format_table};
 /// The result of a step, or of one check within it.
 pub type Verdict = Result<(), BrokenPromise>;
 
-/// A property that the judge checks. Each has a row in the table of hints in `exercises.md`.
+/// A property that the judge checks. Those of the numbered steps have a row in the table of hints
+/// in `exercises.md`.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Promise {
     Listens,
@@ -43,6 +44,8 @@ pub enum Promise {
     SurvivesHealing,
     OwnReply,
     Progress,
+    /// What the task of a chapter demands, in the chapter's words.
+    OfTask(&'static str),
 }
 
 /// The cells of a row in the table of hints.
@@ -88,6 +91,7 @@ impl Promise {
             Promise::SurvivesHealing => "A write that was acknowledged",
             Promise::OwnReply => "A client gets",
             Promise::Progress => "While a majority",
+            Promise::OfTask(_) => unreachable!("the hints for a task are in its chapter"),
         }
     }
 
@@ -121,15 +125,24 @@ impl BrokenPromise {
     pub fn without_hint(self) -> BrokenPromise {
         BrokenPromise { has_hint: false, ..self }
     }
+
+    fn write_evidence(&self, f: &mut fmt::Formatter<'_>, promise: &str) -> fmt::Result {
+        writeln!(f, "   The promise: {promise}\n")?;
+        writeln!(f, "{}", format_table(&self.evidence, Detail::Shortened))?;
+        writeln!(f, "   Expected: {}", self.expected)
+    }
 }
 
 impl fmt::Display for BrokenPromise {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = self.promise.hint_row();
-        writeln!(f, "   The promise: {}\n", row.promise)?;
+        if let Promise::OfTask(promise) = self.promise {
+            return self.write_evidence(f, promise);
+        }
 
-        writeln!(f, "{}", format_table(&self.evidence, Detail::Shortened))?;
-        writeln!(f, "   Expected: {}\n", self.expected)?;
+        let row = self.promise.hint_row();
+        self.write_evidence(f, row.promise)?;
+        writeln!(f)?;
+
         if !self.has_hint {
             return write!(f, "   No hint: these replies do not show what the cause is.");
         }
