@@ -72,6 +72,14 @@ fn poll(timeout: Duration, mut is_done: impl FnMut() -> Result<bool, BrokenPromi
     Ok(())
 }
 
+/// Repeats a check that must hold all the time.
+fn keep_checking(duration: Duration, mut check: impl FnMut() -> Verdict) -> Verdict {
+    poll(duration, || {
+        check()?;
+        Ok(false)
+    })
+}
+
 /// Builds the report for a wrong reply, from the events about the request's key.
 fn report(
     cluster: &Cluster,

@@ -10,7 +10,9 @@
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use super::{CATCH_UP_TIMEOUT, check_reply, poll, report, start_and_wait, wait_for_reply};
+use super::{
+    CATCH_UP_TIMEOUT, check_reply, keep_checking, poll, report, start_and_wait, wait_for_reply,
+};
 use crate::client::is_failure;
 use crate::cluster::{Cluster, NodeNumber, Program, RECOVERY_TIMEOUT, RETRY_INTERVAL};
 use crate::counter::check_history;
@@ -42,6 +44,12 @@ const NODES: [NodeNumber; 3] = [1, 2, 3];
 
 /// How long the nodes get to replace a leader. They need not, but if they do, it must be safe.
 const TAKEOVER_TIME: Duration = Duration::from_secs(6);
+
+/// If each of these clients holds a node's mutex for half a second, the next reply comes too late.
+const CROWD_SIZE: usize = 30;
+
+/// Ample time for the requests of such a crowd to reach their node.
+const CROWD_ARRIVAL_TIME: Duration = Duration::from_millis(500);
 
 pub fn check(program: &Program) -> Verdict {
     let cluster = Cluster::start_with(program, NODES.len(), Links::Direct)?;
@@ -124,10 +132,32 @@ fn pause_each_node(cluster: &Cluster) -> Verdict {
         cluster.pause(node);
         counter.count_without(node)?;
 
-        cluster.resume(node);
+        send_a_crowd_and_resume(cluster, node)?;
         counter.wait_for_recovery()?;
     }
     Ok(())
+}
+
+/// A timeout does not make it harmless to wait for a peer under the mutex: the waits add up.
+fn send_a_crowd_and_resume(cluster: &Cluster, paused: NodeNumber) -> Verdict {
+    let node = cluster.node_after(paused);
+    let text = format!("gets INCR guests from {CROWD_SIZE} clients at once");
+    cluster.transcript.record_action(cluster.transcript.now(), node, &text);
+
+    thread::scope(|scope| {
+        for _ in 0..CROWD_SIZE {
+            scope.spawn(|| cluster.request(node, "INCR guests"));
+        }
+        let verdict =
+            keep_checking(CROWD_ARRIVAL_TIME, || match find_unserved_request(cluster, node) {
+                Some(unserved) => Err(report_unserved(cluster, node, &[unserved])),
+                None => Ok(()),
+            });
+
+        // The scope waits for the crowd, which may be waiting for this node.
+        cluster.resume(paused);
+        verdict
+    })
 }
 
 fn partition_the_network(cluster: &Cluster) -> Verdict {
@@ -143,9 +173,9 @@ fn partition_the_network(cluster: &Cluster) -> Verdict {
     }
 
     cluster.break_network(NetworkFault::Partition);
-    poll(TAKEOVER_TIME, || {
+    keep_checking(TAKEOVER_TIME, || {
         counter.increment_on(&NODES)?;
-        Ok(false)
+        Ok(())
     })?;
 
     cluster.heal_network();
@@ -154,9 +184,9 @@ fn partition_the_network(cluster: &Cluster) -> Verdict {
 
 /// A partition may begin between a request and its reply. Forwarding it again then counts twice.
 fn lose_replies(cluster: &Cluster) -> Verdict {
-    // Each failed request excuses a gap, so use counters that have had few failures.
-    for (node, name) in NODES.into_iter().zip(["clicks", "views", "calls"]) {
-        let mut counter = Counter::start(cluster, name)?;
+    // Each failed request excuses a gap, so this needs a new counter.
+    let mut counter = Counter::start(cluster, "clicks")?;
+    for node in NODES {
         cluster.break_network(NetworkFault::LostReplies(node));
         counter.increment_on(&NODES)?;
 
@@ -182,8 +212,8 @@ impl<'a> Counter<'a> {
         Ok(counter)
     }
 
-    /// Waits until all nodes answer, and one accepts. The peers then have not yet heard of the last
-    /// number, so this also prepares the next fault.
+    /// Waits until all nodes answer, and one accepts. This also prepares the next fault: if
+    /// replication is asynchronous, the peers have not yet heard of the last number.
     fn wait_for_recovery(&mut self) -> Verdict {
         let mut has_recovered = false;
         poll(RECOVERY_TIMEOUT, || {
@@ -268,7 +298,7 @@ impl<'a> Counter<'a> {
 }
 
 /// Sends an `INCR`, and other requests for as long as it waits: the node may be waiting for a peer
-/// while it holds its lock.
+/// while it holds its mutex.
 fn increment(cluster: &Cluster, node: NodeNumber, request: &str) -> Result<String, BrokenPromise> {
     let mut unserved = None;
     let reply = thread::scope(|scope| {
@@ -283,9 +313,7 @@ fn increment(cluster: &Cluster, node: NodeNumber, request: &str) -> Result<Strin
     });
 
     if let Some(unserved) = unserved {
-        let evidence = cluster.transcript.find_last_requests(node, &[request, unserved]);
-        let expected = format!("node {node} to serve {unserved}");
-        return Err(cluster.transcript.report_events(KEEPS_WORKING, evidence, &expected));
+        return Err(report_unserved(cluster, node, &[request, unserved]));
     }
     if !is_number(&reply) && !is_failure(&reply) {
         return Err(report(cluster, node, request, "a number or ERROR", REFUSES_WITH_ERROR));
@@ -297,6 +325,12 @@ fn find_unserved_request(cluster: &Cluster, node: NodeNumber) -> Option<&'static
     let mut client = cluster.connect(node);
     let requests = ["PUT pet cat", "GET pet", "DELETE pet", "COUNT sheep"];
     requests.into_iter().find(|request| is_failure(&client.request(request)))
+}
+
+fn report_unserved(cluster: &Cluster, node: NodeNumber, requests: &[&str]) -> BrokenPromise {
+    let evidence = cluster.transcript.find_last_requests(node, requests);
+    let expected = format!("node {node} to serve PUT, GET, DELETE and COUNT");
+    cluster.transcript.report_events(KEEPS_WORKING, evidence, &expected)
 }
 
 fn is_number(reply: &str) -> bool {

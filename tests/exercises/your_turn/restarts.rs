@@ -3,7 +3,7 @@
 //! Step 4 has already crashed a single node in the middle of ordinary writes. This step adds writes
 //! that a home-made file format may garble, and a second node.
 
-use super::{check_reply, poll, restart, start_and_wait, wait_for_reply};
+use super::{check_reply, keep_checking, restart, start_and_wait, wait_for_reply};
 use crate::cluster::{Cluster, NodeNumber, Program};
 use crate::network::Links;
 use crate::steps::OUTAGE;
@@ -96,10 +96,7 @@ fn restart_with_old_writes(cluster: &Cluster) -> Verdict {
     check_all(cluster, 2, &writes, KEEPS_WRITES)?;
 
     start_and_wait(cluster, 1)?;
-    poll(OUTAGE, || {
-        check_all(cluster, 2, &writes, REPEATS_NOTHING)?;
-        Ok(false)
-    })?;
+    keep_checking(OUTAGE, || check_all(cluster, 2, &writes, REPEATS_NOTHING))?;
 
     // On a slow machine, the old writes may still be on their way.
     wait_for_replication(cluster, 1, "third")?;

@@ -41,7 +41,8 @@ pub fn check(program: &Program) -> Verdict {
     skip_numbers(&cluster)?;
     use_similar_names(&cluster)?;
     write_likely_session_keys(&cluster)?;
-    return_after_a_long_time(&cluster)
+    send_a_duplicate_after_a_restart(&cluster)?;
+    serve_a_crowd(&cluster)
 }
 
 /// A second execution of a write shows only if another client has changed the key in between.
@@ -151,16 +152,28 @@ fn guess_session_keys(client: &str) -> Vec<String> {
     keys
 }
 
-fn return_after_a_long_time(cluster: &Cluster) -> Verdict {
+/// A store that limits its sessions may drop any of them, so every client retries.
+fn serve_a_crowd(cluster: &Cluster) -> Verdict {
+    let mut guests = Vec::new();
+    for count in 1..=CROWD_SIZE {
+        let mut dialogue = Dialogue::new(cluster);
+        let request = format!("ONCE guest{count} 1 INCR guests");
+        dialogue.expect(&request, &count.to_string(), HIGHER)?;
+        guests.push((dialogue, request));
+    }
+
+    let text = format!("has served {CROWD_SIZE} different clients");
+    cluster.transcript.record_action(cluster.transcript.now(), 1, &text);
+
+    for (count, (mut dialogue, request)) in (1..).zip(guests) {
+        dialogue.expect(&request, &count.to_string(), NEVER_FORGETS)?;
+    }
+    Ok(())
+}
+
+fn send_a_duplicate_after_a_restart(cluster: &Cluster) -> Verdict {
     let mut dialogue = Dialogue::new(cluster);
     dialogue.expect("ONCE hal 2 INCR tickets", "1", HIGHER)?;
-
-    let start = cluster.transcript.now();
-    for guest in 1..=CROWD_SIZE {
-        Dialogue::new(cluster).expect(&format!("ONCE guest{guest} 1 GET tickets"), "1", HIGHER)?;
-    }
-    cluster.transcript.record_action(start, 1, &format!("serves {CROWD_SIZE} other clients"));
-    dialogue.expect("ONCE hal 2 INCR tickets", "1", NEVER_FORGETS)?;
 
     // Ask at once, while the node has yet to apply its log, and so does not know the session.
     cluster.kill(1);
