@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # What a learner is told about an attempt. `task.sh` and `write_raft.sh` read this file.
 
+# After Ctrl-C, rustc exits as it does after an error. The script would go on, and blame the learner.
+trap 'exit 130' INT
+
 point_to_help() {
     printf '\nFor help, see "When you are stuck" in src/book/README.md.\n'
 }
@@ -17,6 +20,33 @@ compile_copy() {
     rustc "${options[@]}" "$@"
 }
 
+# run_test PROGRAM FILTER…: runs a test of a compiled copy, and prints the end of its output.
+run_test() {
+    local output code=0
+    # A learner's `println!` may print millions of lines, and the story comes last.
+    output=$("$@" --nocapture --quiet 2>&1 | tail -n 10000) || code=$?
+
+    # The program also succeeds if it lacks the test, or if the learner's code calls `exit(0)`.
+    if [[ $code = 0 && $output != *"test result: ok. "[1-9]* ]]; then
+        echo "The simulation has not run to its end. Does your copy still have its \`mod simulation\`?"
+        return 1
+    fi
+
+    echo "$output"
+    return "$code"
+}
+
+# Prints the last story in the output of a test. Whatever comes before it is from other runs, and
+# whatever follows it is from Rust's test harness.
+find_story() {
+    awk '
+        /^Seed [0-9]+ fails after |^Scenario: / { count = 0; in_story = 1 }
+        /^Error: "/ { in_story = 0 }
+        in_story { lines[++count] = $0 }
+        END { for (number = 1; number <= count; number++) print lines[number] }
+    '
+}
+
 # Succeeds if the learner's code has printed something in this story before it panicked.
 has_learners_output() {
     local story=$1
@@ -27,10 +57,7 @@ has_learners_output() {
 # Explains a failure, given the output of the simulation.
 explain_simulation() {
     local output=$1 story place
-
-    # The story ends where the lines of Rust's test harness begin. Whatever the learner's code has
-    # printed before the story is from other runs.
-    story=$(sed -n '/^Seed [0-9]* fails after /,$p' <<<"$output" | sed '/^Error: "seed /,$d')
+    story=$(find_story <<<"$output")
 
     if [ -z "$story" ]; then
         # The simulation could not start, is stuck, or has crashed, as in an endless recursion.
