@@ -2,10 +2,13 @@
 //!
 //! Each test plays a learner in a checkout of its own, which has no Git repository.
 
-use std::fs;
-use std::os::unix::fs::symlink;
+mod task_attempts;
+
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::{env, fs};
 
 use tempfile::TempDir;
 
@@ -76,6 +79,30 @@ impl Learner {
 
     pub fn check(&self, chapter: Chapter) -> Output {
         run(&mut self.script(chapter), "")
+    }
+
+    /// Returns a value for `PATH` with which `rustc` runs these shell commands.
+    fn fake_compiler(&self, commands: &str) -> String {
+        // A program cannot be started while it is open for writing. If this process wrote it, a
+        // child that another test starts at that moment would inherit the open file.
+        self.write("bin/source", &format!("#!/bin/sh\n{commands}\n"));
+        let compiler = self.path("bin/rustc");
+        run(Command::new("cp").arg(self.path("bin/source")).arg(&compiler), "").success();
+        fs::set_permissions(compiler, fs::Permissions::from_mode(0o755)).unwrap();
+
+        format!("{}:{}", self.path("bin").display(), env::var("PATH").unwrap())
+    }
+
+    /// Runs a script of the book, and presses Ctrl-C while it compiles the file `source`.
+    fn interrupt_compilation(&self, script: &str, argument: &str, source: &str) -> Output {
+        // A terminal signals the whole process group. Like rustc, this survives, and exits with 1.
+        let compiler = format!("case $* in *{source}*) trap '' INT; kill -INT 0; exit 1; esac");
+
+        // A test that runs as a background job ignores the signal, and a shell cannot undo that.
+        let mut command = Command::new("perl");
+        command.args(["-e", "$SIG{INT} = 'DEFAULT'; exec @ARGV", "bash"]).env("LC_ALL", "C");
+        command.arg(self.path("src/book").join(script)).arg(argument);
+        run(command.env("PATH", self.fake_compiler(&compiler)).process_group(0), "")
     }
 
     /// Turns the starting point in the file `copy` into the chapter's solution.
@@ -183,6 +210,32 @@ fn a_copy_without_its_simulation_does_not_pass() {
     learner.write("my_tasks/6/simulation.rs", "");
 
     learner.check(6).expect(1, "…The simulation has not run…Chapter 6: not yet\n", "");
+}
+
+#[test]
+fn ctrl_c_during_any_compilation_gives_no_verdict_and_no_advice() {
+    require!(have("perl", "perl"));
+    let learner = Learner::new();
+    learner.write("my_tasks/3/first.rs", "");
+    learner.write("my_raft/raft.rs", "");
+    let announcement = "Checking my_tasks/3/first.rs, which can take a minute.\n";
+
+    learner.interrupt_compilation("task.sh", "3", "first.rs").expect(130, announcement, "");
+    learner.interrupt_compilation("write_raft.sh", "4", "raft.rs").expect(130, "", "");
+    learner.interrupt_compilation("task.sh", "3", "judge.rs").expect(130, announcement, "");
+
+    assert_eq!(learner.count_files("target"), 0);
+}
+
+#[test]
+fn an_old_folder_is_checked_by_its_own_simulation_and_is_told_so() {
+    let learner = Learner::new();
+    learner.write("my_tasks/8/third.rs", "mod simulation;");
+    learner.write("my_tasks/8/simulation.rs", "#[test] fn raft_is_safe() {}");
+
+    learner.check(8).expect(0, "…simulation.rs is old, and lacks some checks…8: passed\n", "");
+
+    assert_eq!(learner.count_files("my_tasks/8"), 2);
 }
 
 #[test]

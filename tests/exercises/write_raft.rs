@@ -112,6 +112,17 @@ fn lines_of_code(source: &str) -> Vec<&str> {
 }
 
 #[test]
+fn a_copy_passes_only_if_its_simulation_has_run_to_the_end() {
+    let learner = Learner::start();
+    let early_exit = "mod simulation { #[test] fn exits() { std::process::exit(0) } }";
+
+    for copy in ["", "#[test] fn another_test() {}", early_exit] {
+        fs::write(learner.copy_path(), copy).unwrap();
+        learner.assert_fails(4, "The simulation has not run to its end.…");
+    }
+}
+
+#[test]
 fn the_only_warnings_are_about_the_learners_own_code() {
     let learner = Learner::start();
     learner.fill_gap("start_election", "let forgotten = self.term + 1;");

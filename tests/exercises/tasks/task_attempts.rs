@@ -1,0 +1,69 @@
+//! The check of each task rejects wrong attempts for the right reason, and accepts other designs.
+//!
+//! An attempt is a patch for a task's starting point, in `tests/exercises/task_attempts/CHAPTER/`.
+//! Its name begins with `right-` or `wrong-`, and the text above its diff says what it does. A
+//! wrong one also has a line `Expect: WORDS`, with words that the report must contain.
+//!
+//! The environment variable `ATTEMPT` selects those whose path contains it, as in `ATTEMPT=/8/`.
+
+use std::env;
+
+use super::super::patches::{apply_patch, can_patch_lessons};
+use super::{Learner, TASKS};
+use crate::common::sources::{find_files_on_disk, read, relative_path};
+use crate::common::{in_threads, require, run};
+
+const FOLDER: &str = "tests/exercises/task_attempts/";
+
+#[test]
+#[ignore = "compiles and checks a store for each attempt"]
+fn each_attempt_gets_its_verdict() {
+    const THREAD_COUNT: usize = 2;
+    require!(can_patch_lessons());
+
+    let filter = env::var("ATTEMPT").unwrap_or_default();
+    let files = find_files_on_disk(FOLDER, &[".patch"]);
+    let mut patches: Vec<String> = files.iter().map(|file| relative_path(file)).collect();
+    patches.retain(|patch| patch.contains(&filter));
+    assert!(!patches.is_empty(), "no attempt matches {filter}");
+
+    let reports = in_threads(THREAD_COUNT, |thread| {
+        // One checkout for all attempts of a thread compiles the judge only once.
+        let learner = Learner::new();
+        let mut reports = Vec::new();
+        for patch in patches.iter().skip(thread).step_by(THREAD_COUNT) {
+            reports.extend(find_false_verdict(&learner, patch));
+        }
+        reports
+    });
+
+    let reports = reports.concat();
+    assert!(reports.is_empty(), "{}", reports.join("\n"));
+}
+
+fn find_false_verdict(learner: &Learner, patch: &str) -> Option<String> {
+    let (chapter, name) = patch[FOLDER.len()..].split_once('/').expect(patch);
+    let chapter = chapter.parse().expect(patch);
+    let (_, store, _) = TASKS.into_iter().find(|task| task.0 == chapter).expect(patch);
+    let copy = format!("my_tasks/{chapter}/{store}");
+
+    // Without a working compiler, the script only creates the starting point.
+    run(learner.script(chapter).env("PATH", learner.fake_compiler("exit 1")), "");
+    let start = learner.read(&copy);
+
+    learner.write(&copy, &apply_patch(&start, patch));
+    let output = learner.check(chapter);
+    learner.write(&copy, &start);
+
+    let is_expected = if name.starts_with("right-") {
+        output.code == Some(0)
+    } else {
+        let text = read(patch);
+        let words = text.lines().find_map(|line| line.strip_prefix("Expect: ")).expect(patch);
+        output.code == Some(1) && output.stdout.contains(words)
+    };
+    if is_expected {
+        return None;
+    }
+    Some(format!("{patch} gets an unexpected verdict:\n{}{}", output.stdout, output.stderr))
+}
