@@ -70,19 +70,31 @@ fn commit_group(scenario: &mut Scenario, group_size: usize) -> Verdict {
     if synced_len(&scenario.cluster.nodes[A]) > synced_before {
         return fail(NO_MUTEX, "A has called fsync while it talked to its peers.".into());
     }
-    if count_replies(&clients) > 0 {
-        return fail(NO_LOSS, "A has acknowledged a write that no majority has on disk.".into());
+    expect_no_reply(&clients)?;
+
+    // A write that arrives during the fsync must neither count as synced, nor hold the group up.
+    scenario.play(Event::BeginSync(A))?;
+    let late_client = scenario.propose(A, "PUT late 1")?;
+    scenario.play(Event::EndSync(A))?;
+    scenario.replicate(A, &peers)?;
+    expect_no_reply(&[late_client])?;
+
+    let reply_count = count_replies(&clients);
+    if reply_count == group_size {
+        return Ok(());
     }
 
+    // Which demand is broken depends on whether a second fsync helps.
     scenario.play(Event::BeginSync(A))?;
     scenario.play(Event::EndSync(A))?;
     scenario.replicate(A, &peers)?;
+    let demand = if count_replies(&clients) > 0 { ONE_FSYNC } else { SUCCESS };
+    fail(demand, format!("after one fsync, A had answered {reply_count} of {group_size} clients."))
+}
 
-    let reply_count = count_replies(&clients);
-    if reply_count < group_size {
-        let wants_another_fsync = scenario.cluster.is_possible(Event::BeginSync(A));
-        let demand = if wants_another_fsync { ONE_FSYNC } else { SUCCESS };
-        return fail(demand, format!("A has answered {reply_count} of {group_size} clients."));
+fn expect_no_reply(clients: &[Receiver<String>]) -> Verdict {
+    if count_replies(clients) > 0 {
+        return fail(NO_LOSS, "A has acknowledged a write that no majority has on disk.".into());
     }
     Ok(())
 }
@@ -107,9 +119,7 @@ fn interrupt_syncer() -> Verdict {
         let syncer = AssertUnwindSafe(|| run_syncer(&replica, &wakeups));
         let result = DISK.with_borrow(|_| silence_panics(|| panic::catch_unwind(syncer)));
 
-        if count_replies(&clients) > 0 {
-            return fail(NO_LOSS, "A has acknowledged a write before its fsync.".into());
-        }
+        expect_no_reply(&clients)?;
         if result.is_ok() {
             return fail(SUCCESS, "A's syncer is not woken, or does not call fsync.".into());
         }
