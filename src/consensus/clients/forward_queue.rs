@@ -213,15 +213,12 @@ impl ForwardQueue {
     /// Completes all queued requests with [`LeaderOutcome::NotAccepted`]. Called when this node has
     /// become the leader, so that their clients retry locally.
     pub fn reject_all(&self) {
-        let rejected = mem::take(&mut *lock(&self.requests));
-        for forwarded in rejected {
-            forwarded.completion.open_with(LeaderOutcome::NotAccepted);
-        }
+        self.reject_where(|_| true);
     }
 
-    /// Like [`ForwardQueue::reject_all`], but only for writes.
-    pub(crate) fn reject_proposals(&self) {
-        for forwarded in self.remove_where(LeaderRequest::is_proposal) {
+    /// Like [`ForwardQueue::reject_all`], but only for the requests that `is_rejected` selects.
+    pub(crate) fn reject_where(&self, is_rejected: fn(&LeaderRequest) -> bool) {
+        for forwarded in self.remove_where(is_rejected) {
             forwarded.completion.open_with(LeaderOutcome::NotAccepted);
         }
     }
