@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
 use super::clients::{TestClient, script_call, serve_clients};
-use super::links::{FOLLOWER_TERM, TestLink, depose, elected_leader, follower_of_node_2};
+use super::links::{
+    FOLLOWER_TERM, TestLink, depose, elected_leader, follow_node_2, follower_of_node_2,
+};
 use super::reads::confirm;
 use super::*;
 use crate::config::VALUE_BYTES_MAX;
@@ -231,15 +233,8 @@ fn a_leader_does_not_forward_a_script_to_itself() {
 fn a_run_on_the_leader_may_outlast_the_request_timeout() {
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(10);
 
-    let mut configuration = configuration(FsyncPolicy::Always);
-    configuration.raft.request_timeout = REQUEST_TIMEOUT;
-    let mut follower = TestNode::recover(&ModelDisk::default(), &configuration, INCARNATION)
-        .expect("the node starts");
-    let handler = follower.consensus.peer_handler.clone();
-    follower.connections.insert(LEADER_ID, connection_from(&hello_from(LEADER_ID), handler));
-    let request = append_request(FOLLOWER_TERM, LOG_START, 1, &[first_entry(FOLLOWER_TERM)]);
-    follower.append(&request).expect("accepted");
-    let mut link = TestLink::connect(&follower, LEADER_ID);
+    let follower = TestNode::with_request_timeout(REQUEST_TIMEOUT);
+    let mut link = follow_node_2(&follower);
 
     let client = TestClient::spawn(&follower, |consensus| {
         forward_script::forward(&script_call(SCRIPT), &mut consensus.new_batch())
