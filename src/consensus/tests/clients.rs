@@ -45,6 +45,12 @@ impl<T: Send + 'static> TestClient<T> {
         self.thread.is_finished()
     }
 
+    /// Waits until the client has finished by itself, and returns its result.
+    pub(super) fn wait_for_result(self) -> Result<T> {
+        wait_for("the client to finish", || self.is_finished().then_some(()));
+        self.result()
+    }
+
     /// Returns the client's result. Panics if the client is still held back.
     pub(super) fn result(self) -> Result<T> {
         assert!(!self.is_held_back(), "the client is still waiting");
@@ -78,6 +84,12 @@ pub(super) fn finish(node: &TestNode, mut batch: ClientBatch) -> TestClient<()> 
 pub(super) fn set_request(key: &[u8]) -> AtomicRequest<'_> {
     let mutations = vec![Mutation::Key(Operation::put(key, b"1"))];
     AtomicRequest { mutations, wants_results: true, ..AtomicRequest::default() }
+}
+
+/// Returns a `SET` whose client needs no result from the leader.
+pub(super) fn plain_set<'a>(key: &'a [u8], value: &'a [u8]) -> AtomicRequest<'a> {
+    let mutations = vec![Mutation::Key(Operation::put(key, value))];
+    AtomicRequest { mutations, ..AtomicRequest::default() }
 }
 
 /// Returns a call of a script without arguments, from a client with the default settings.

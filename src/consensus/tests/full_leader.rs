@@ -4,11 +4,10 @@
 //! the scheduler.
 
 use super::clients::{
-    TestClient, assert_fails_with, script_call, set_request, start_follower_read, write,
+    TestClient, assert_fails_with, plain_set, script_call, set_request, start_follower_read, write,
 };
 use super::links::{TestLink, commit_all, depose, elected_leader, follower_of_node_2};
 use super::*;
-use crate::command::operation::{Mutation, Operation};
 use crate::consensus::clients::forward_queue::LeaderRequest;
 use crate::consensus::clients::forward_script::{self, ScriptOutcome};
 use crate::consensus::state_machine::request::{
@@ -49,11 +48,6 @@ fn start_client(node: &TestNode, key: &'static str, kind: Request) -> TestClient
     })
 }
 
-fn plain_set<'a>(key: &'a [u8], value: &'a [u8]) -> AtomicRequest<'a> {
-    let mutations = vec![Mutation::Key(Operation::put(key, value))];
-    AtomicRequest { mutations, ..AtomicRequest::default() }
-}
-
 /// Starts a client, and returns once its write is in the leader's line or the follower's queue.
 fn line_up(node: &TestNode, key: &'static str, kind: Request) -> TestClient<()> {
     let count_before = count_waiting(node);
@@ -77,11 +71,6 @@ fn count_waiting(node: &TestNode) -> usize {
 
 fn wait_until_waiting(node: &TestNode, count: usize) {
     wait_for("the requests to line up or move on", || (count_waiting(node) == count).then_some(()));
-}
-
-fn wait_for_result(client: TestClient<()>) -> Result<()> {
-    wait_for("the client to finish", || client.is_finished().then_some(()));
-    client.result()
 }
 
 /// Ends the clients that are still waiting for a commit.
@@ -235,7 +224,7 @@ fn a_stopping_leader_refuses_the_writes_in_its_line() {
     leader.consensus.driver.mark_stopping();
 
     for client in clients {
-        assert_fails_with(wait_for_result(client), "not stored");
+        assert_fails_with(client.wait_for_result(), "not stored");
     }
 }
 
@@ -377,6 +366,6 @@ fn a_stopping_follower_gives_up_all_queued_writes_once_the_leader_declines_one()
 
     assert_eq!(count_waiting(&follower), 0);
     for client in clients {
-        assert_fails_with(wait_for_result(client), "not stored");
+        assert_fails_with(client.wait_for_result(), "not stored");
     }
 }

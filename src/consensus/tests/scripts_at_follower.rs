@@ -10,6 +10,7 @@ use super::links::{
 use super::reads::confirm;
 use super::*;
 use crate::config::VALUE_BYTES_MAX;
+use crate::consensus::clients::forward::REPLY_GRACE;
 use crate::consensus::clients::forward::RETRY_DELAY;
 use crate::consensus::clients::forward_script::{self, ScriptCall, ScriptOutcome};
 use crate::consensus::state_machine::request::Proposal;
@@ -240,7 +241,7 @@ fn a_run_on_the_leader_may_outlast_the_request_timeout() {
         forward_script::forward(&script_call(SCRIPT), &mut consensus.new_batch())
     });
     link.receive();
-    thread::sleep(10 * REQUEST_TIMEOUT);
+    thread::sleep(10 * REQUEST_TIMEOUT + REPLY_GRACE);
     link.report_result(SCRIPT_INDEX, appended(":10").into_result());
 
     assert_eq!(client.result().expect("the follower has waited"), appended(":10"));
