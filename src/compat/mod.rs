@@ -34,7 +34,7 @@ use std::io::{self, BufRead};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::figures::Section;
 use self::operation::Answer;
@@ -53,6 +53,7 @@ use crate::command::operation::{
 };
 use crate::command::{Args, Command, CommandSpec, DataCommand, ResultCombiner, ServerCommandName};
 use crate::config::{Configuration, DialPolicy, Limits};
+use crate::consensus::clients::forward_queue::{CompletionHandle, ForwardQueue, LeaderRequest};
 use crate::node::databases::{ScanOptions, ScanPage};
 use crate::node::key_read::MultiReadCallback;
 use crate::node::peer_requests::{InboundPeer, PeerSession};
@@ -1590,6 +1591,14 @@ impl ReadBuffer {
     #[deprecated(since = "0.4.0", note = "renamed to `spare_capacity`")]
     pub fn room(&mut self, limits: &Limits) -> &mut [u8] {
         self.spare_capacity(limits)
+    }
+}
+
+#[doc(hidden)]
+impl ForwardQueue {
+    #[deprecated(since = "0.14.0", note = "use `insert`")]
+    pub fn push(&self, request: &LeaderRequest) -> CompletionHandle {
+        self.insert(request, Instant::now())
     }
 }
 

@@ -55,8 +55,9 @@ events! {
         WatchedKeyOverwritten, Flushed, WriteForwarded, ReadForwarded, ForwardInterrupted,
         ForwardRefused, ForwardResubmitted, ForwardTimedOutInQueue, SiteLostPower, NewClusterForced,
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped,
-        NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest, TransferDelayed;
-    RAFT_SIZE_LIMITS: AppendFull, ForwardFull;
+        NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest, TransferDelayed,
+        WriteReturnedToItsPlace, ReadSentDuringPause;
+    RAFT_SIZE_LIMITS: AppendFull, ForwardFull, ReadPassedWrite;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;
 }

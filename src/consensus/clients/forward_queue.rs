@@ -27,12 +27,11 @@ use crate::peers::messages::raft_messages::ForwardReply;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::raft::{EntryId, ReadRound};
 
-/// Limits the requests in one batch. The reply has a result for each proposal, and should stay
-/// small.
-const BATCH_REQUESTS_MAX: usize = 512;
+/// Limits the writes in one batch. The reply has a result for each proposal, and should stay small.
+const BATCH_WRITES_MAX: usize = 512;
 
-/// The size charged for each request on top of its bytes, which enforces [`BATCH_REQUESTS_MAX`].
-const REQUEST_OVERHEAD_BYTES: usize = FORWARD_BYTES_MAX / BATCH_REQUESTS_MAX;
+/// The size charged for each request on top of its bytes, which enforces [`BATCH_WRITES_MAX`].
+const REQUEST_OVERHEAD_BYTES: usize = FORWARD_BYTES_MAX / BATCH_WRITES_MAX;
 
 /// A request that only the leader can handle.
 #[derive(Clone, Debug)]
@@ -110,7 +109,8 @@ struct ForwardedRequest {
 
 /// Which of the queued requests a link is ready to send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Sendable {
+#[doc(hidden)]
+pub enum Sendable {
     All,
     OnlyReads,
 }
@@ -130,17 +130,10 @@ impl ForwardQueue {
         !lock(&self.requests).is_empty()
     }
 
-    /// Adds a request, and returns the handle on which to wait for its outcome.
-    pub fn push(&self, request: &LeaderRequest) -> CompletionHandle {
-        self.insert(request, Instant::now())
-    }
-
-    /// Like [`ForwardQueue::push`], but goes ahead of requests that are newer than `waiting_since`.
-    pub(crate) fn insert(
-        &self,
-        request: &LeaderRequest,
-        waiting_since: Instant,
-    ) -> CompletionHandle {
+    /// Adds a request ahead of those that are newer than `waiting_since`. Returns the handle on
+    /// which to wait for its outcome.
+    #[doc(hidden)]
+    pub fn insert(&self, request: &LeaderRequest, waiting_since: Instant) -> CompletionHandle {
         let completion = CompletionHandle::default();
         let forwarded = ForwardedRequest {
             request: request.clone(),
@@ -155,6 +148,8 @@ impl ForwardQueue {
     }
 
     /// Removes the oldest requests that fit in one message. The first is taken however large it is.
+    ///
+    /// A link calls `take_batch_for`, which adds the reads from the rest of the queue.
     pub fn take_batch(&self) -> ForwardBatch {
         let mut queue = lock(&self.requests);
 
@@ -173,11 +168,8 @@ impl ForwardQueue {
 
     /// Takes the requests for the next message to `leader`, if there are any, and records that they
     /// are in flight.
-    pub(crate) fn take_batch_for(
-        &self,
-        leader: NodeId,
-        sendable: Sendable,
-    ) -> Option<ForwardBatch> {
+    #[doc(hidden)]
+    pub fn take_batch_for(&self, leader: NodeId, sendable: Sendable) -> Option<ForwardBatch> {
         let mut batch = match sendable {
             Sendable::All => self.take_batch(),
             Sendable::OnlyReads => ForwardBatch::default(),
@@ -288,7 +280,8 @@ impl ForwardBatch {
     }
 
     /// Whether `reply` shows that the leader accepts no more writes at the moment.
-    pub(crate) fn is_declined_by(&self, reply: &PeerReply) -> bool {
+    #[doc(hidden)]
+    pub fn is_declined_by(&self, reply: &PeerReply) -> bool {
         let PeerReply::Forward(reply) = reply else {
             return false;
         };
@@ -360,6 +353,8 @@ mod tests {
     use crate::consensus::state_machine::request::AtomicRequest;
     use crate::peers::messages::raft_messages::{AppendedRange, ReadIndex};
 
+    const LEADER_ID: NodeId = 2;
+
     /// Returns a proposal that sets `key` to a value of `len` bytes.
     fn write(key: &[u8], len: usize) -> LeaderRequest {
         let value = vec![0; len];
@@ -385,43 +380,65 @@ mod tests {
         completion.wait(Instant::now())
     }
 
-    #[test]
-    fn batches_are_limited_in_bytes_and_requests_and_a_removal_is_sent_alone() {
+    /// Queues a request that has just arrived.
+    fn enqueue(queue: &ForwardQueue, request: &LeaderRequest) -> CompletionHandle {
+        queue.insert(request, Instant::now())
+    }
+
+    fn next_batch(queue: &ForwardQueue) -> ForwardBatch {
+        queue.take_batch_for(LEADER_ID, Sendable::All).expect("a request is queued")
+    }
+
+    /// Queues `requests`, and returns the batches that a link takes, as indexes into `requests`.
+    fn split_into_batches(requests: &[LeaderRequest]) -> Vec<Vec<usize>> {
         let queue = ForwardQueue::default();
-        let mut requests = vec![
+        let completions: Vec<CompletionHandle> =
+            requests.iter().map(|request| enqueue(&queue, request)).collect();
+
+        let mut batches = Vec::new();
+        while let Some(batch) = queue.take_batch_for(LEADER_ID, Sendable::All) {
+            let mut indexes = Vec::new();
+            for forwarded in &batch.requests {
+                let index = completions.iter().position(|queued| *queued == forwarded.completion);
+                indexes.push(index.expect("the request was queued"));
+            }
+            batches.push(indexes);
+        }
+        batches
+    }
+
+    #[test]
+    fn batches_are_limited_in_bytes_and_a_removal_is_sent_alone() {
+        let batches = split_into_batches(&[
             LeaderRequest::ReadIndex,
             write(b"a", 600_000),
             write(b"b", 600_000),
             LeaderRequest::RemoveMember(7),
             LeaderRequest::ReadIndex,
             write(b"a", 2 * FORWARD_BYTES_MAX),
-        ];
-        requests.extend(vec![LeaderRequest::ReadIndex; 513]);
-        let mut waiting: Vec<CompletionHandle> =
-            requests.iter().map(|request| queue.push(request)).collect();
+        ]);
 
-        for expected_len in [2, 1, 1, 1, 1, 512, 1] {
-            let batch = queue.take_batch();
-            assert_eq!(batch.requests.len(), expected_len);
+        // The second read passes the requests that do not fit into the first batch.
+        assert_eq!(batches, [vec![0, 1, 4], vec![2], vec![3], vec![5]]);
+    }
 
-            for (forwarded, oldest) in batch.requests.iter().zip(waiting.drain(..expected_len)) {
-                assert!(forwarded.completion == oldest, "a request is out of order");
-            }
-        }
-        assert!(!queue.has_requests());
-        assert!(queue.take_batch().requests.is_empty());
+    #[test]
+    fn a_batch_has_at_most_512_writes_but_any_number_of_reads() {
+        assert_eq!(split_into_batches(&vec![write(b"a", 1); 500]).len(), 1);
+        assert_eq!(split_into_batches(&vec![write(b"a", 1); 513]).len(), 2);
+        assert_eq!(split_into_batches(&vec![LeaderRequest::ReadIndex; 513]).len(), 1);
     }
 
     #[test]
     fn a_request_can_be_cancelled_only_until_a_link_takes_it() {
         let queue = ForwardQueue::default();
-        let queued = queue.push(&write(b"a", 1));
-        let in_flight = queue.push(&write(b"b", 1));
-        let replied = queue.push(&write(b"c", 1));
+        let queued = enqueue(&queue, &write(b"a", 1));
+        let in_flight = enqueue(&queue, &write(b"b", 1));
+        let replied = enqueue(&queue, &write(b"c", 1));
 
         assert!(matches!(queue.cancel(&queued), LeaderOutcome::NotAccepted));
 
-        let batch = queue.take_batch();
+        let batch = next_batch(&queue);
         assert!(matches!(queue.cancel(&in_flight), LeaderOutcome::Unknown));
         let PeerRequest::Forward { proposals, .. } = batch.request() else {
             panic!("expected PEER FORWARD");
@@ -435,11 +452,11 @@ mod tests {
     #[test]
     fn a_broken_link_leaves_in_flight_requests_unknown_and_queued_ones_waiting() {
         let queue = ForwardQueue::default();
-        let in_flight_write = queue.push(&write(b"a", 1));
-        let in_flight_read = queue.push(&LeaderRequest::ReadIndex);
+        let in_flight_write = enqueue(&queue, &write(b"a", 1));
+        let in_flight_read = enqueue(&queue, &LeaderRequest::ReadIndex);
 
-        drop(queue.take_batch());
-        let queued = queue.push(&write(b"b", 2));
+        drop(next_batch(&queue));
+        let queued = enqueue(&queue, &write(b"b", 2));
 
         assert!(matches!(outcome(&in_flight_write), Some(LeaderOutcome::Unknown)));
         assert!(matches!(outcome(&in_flight_read), Some(LeaderOutcome::Unknown)));
@@ -450,11 +467,11 @@ mod tests {
     #[test]
     fn the_leader_may_accept_only_part_of_a_batch() {
         let queue = ForwardQueue::default();
-        let first_write = queue.push(&write(b"a", 1));
-        let read = queue.push(&LeaderRequest::ReadIndex);
-        let second_write = queue.push(&write(b"a", 1));
+        let first_write = enqueue(&queue, &write(b"a", 1));
+        let read = enqueue(&queue, &LeaderRequest::ReadIndex);
+        let second_write = enqueue(&queue, &write(b"a", 1));
 
-        queue.take_batch().handle_reply(appended_reply(1)).expect("valid reply");
+        next_batch(&queue).handle_reply(appended_reply(1)).expect("valid reply");
 
         let Some(LeaderOutcome::Appended { first, last, result }) = outcome(&first_write) else {
             panic!("the first write was appended");
@@ -469,14 +486,14 @@ mod tests {
     #[test]
     fn a_read_gets_the_round_and_the_index_of_the_reply() {
         let queue = ForwardQueue::default();
-        let read = queue.push(&LeaderRequest::ReadIndex);
+        let read = enqueue(&queue, &LeaderRequest::ReadIndex);
         let reply = PeerReply::Forward(ForwardReply {
             term: 2,
             read_index: Some(ReadIndex { round: 12, index: 6 }),
             ..ForwardReply::default()
         });
 
-        queue.take_batch().handle_reply(reply).expect("valid reply");
+        next_batch(&queue).handle_reply(reply).expect("valid reply");
 
         let Some(LeaderOutcome::Read { round, index, matched }) = outcome(&read) else {
             panic!("the leader returned a read index");
@@ -489,9 +506,9 @@ mod tests {
     #[test]
     fn a_reply_with_more_results_than_writes_is_rejected() {
         let queue = ForwardQueue::default();
-        let completions = [queue.push(&write(b"a", 1)), queue.push(&write(b"a", 1))];
+        let completions = [enqueue(&queue, &write(b"a", 1)), enqueue(&queue, &write(b"a", 1))];
 
-        assert!(queue.take_batch().handle_reply(appended_reply(3)).is_err());
+        assert!(next_batch(&queue).handle_reply(appended_reply(3)).is_err());
 
         for completion in &completions {
             assert!(matches!(outcome(completion), Some(LeaderOutcome::Unknown)));
@@ -502,9 +519,9 @@ mod tests {
     #[test]
     fn an_error_from_the_leader_leaves_the_outcome_of_a_write_unknown() {
         let queue = ForwardQueue::default();
-        let completion = queue.push(&write(b"a", 1));
+        let completion = enqueue(&queue, &write(b"a", 1));
 
-        assert!(queue.take_batch().handle_reply(PeerReply::Error("read-only".into())).is_err());
+        assert!(next_batch(&queue).handle_reply(PeerReply::Error("read-only".into())).is_err());
 
         assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
     }
@@ -512,7 +529,8 @@ mod tests {
     #[test]
     fn rejected_requests_leave_the_queue_and_are_safe_to_retry() {
         let queue = ForwardQueue::default();
-        let completions = [queue.push(&write(b"a", 1)), queue.push(&LeaderRequest::ReadIndex)];
+        let completions =
+            [enqueue(&queue, &write(b"a", 1)), enqueue(&queue, &LeaderRequest::ReadIndex)];
 
         queue.reject_all();
 

@@ -60,6 +60,7 @@
 //! | `links`, `handlers` | how a node sends requests, and how it replies to them |
 //! | `storage` | writing, syncing and applying the log |
 //! | `workload`, `clients` | what clients ask for, and how their calls proceed |
+//! | `forwarding` | the order in which a follower sends those calls to the leader |
 //! | `membership` | nodes that join, are removed, or are replaced |
 
 #[path = "../../linearizability/checker/mod.rs"]
@@ -70,6 +71,7 @@ mod cluster;
 mod disasters;
 mod exchanges;
 mod faults;
+mod forwarding;
 mod handlers;
 mod links;
 mod liveness;

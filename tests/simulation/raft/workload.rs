@@ -43,6 +43,7 @@ impl Cluster {
             node,
             incarnation: self.nodes[node].incarnation,
             started_at: self.clients.next_moment(),
+            started_ms: self.net.now_ms,
             // Six in ten calls are writes.
             is_write: self.net.below(10) >= 4,
             deadline_ms: 1_000 + self.net.time_within(10_000),
