@@ -33,6 +33,7 @@ mod concurrency;
 mod connection;
 mod data;
 pub mod delayed_link;
+pub mod delayed_nodes;
 pub mod disk;
 mod files;
 pub mod http;

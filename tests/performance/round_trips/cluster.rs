@@ -1,11 +1,10 @@
 //! Nodes with delayed links between them, and the counters of their waits.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::delayed_link::DelayedLink;
-use crate::common::{Node, RaftCluster, listen, replication_number, wait_until_ready};
+use crate::common::delayed_nodes::{Proxy, start_behind_proxies};
+use crate::common::{Node, RaftCluster, replication_number};
 
 const ROUND_TRIP_TIME: Duration = Duration::from_millis(20);
 
@@ -48,26 +47,9 @@ pub struct DelayedCluster {
     pub tool_proxy: Proxy,
 }
 
-/// A port that leads to a node through a [`DelayedLink`].
-pub struct Proxy {
-    pub address: String,
-    node_port: u16,
-    link: Arc<DelayedLink>,
-}
-
-impl Proxy {
-    fn start(node: &Node) -> Proxy {
-        let link = Arc::new(DelayedLink::new(node.port, ROUND_TRIP_TIME));
-        let shared_link = Arc::clone(&link);
-        let port = listen(move |client| shared_link.serve(client));
-
-        Proxy { address: format!("127.0.0.1:{port}"), node_port: node.port, link }
-    }
-}
-
 impl DelayedCluster {
     pub fn start_eventual() -> DelayedCluster {
-        let (nodes, proxies) = start_behind_proxies(2, &["--fsync=always"]);
+        let (nodes, proxies) = start_nodes(2, &["--fsync=always"]);
         DelayedCluster::new(nodes, proxies)
     }
 
@@ -75,7 +57,7 @@ impl DelayedCluster {
         // With these timeouts, a busy machine causes no election.
         let options =
             ["--raft", "--bootstrap-expect=3", "--election-timeout=60000", "--request-timeout=60"];
-        let (nodes, proxies) = start_behind_proxies(3, &options);
+        let (nodes, proxies) = start_nodes(3, &options);
 
         let mut cluster = RaftCluster { nodes };
         cluster.wait_until_converged();
@@ -88,7 +70,7 @@ impl DelayedCluster {
     fn new(nodes: Vec<Node>, proxies: Vec<Proxy>) -> DelayedCluster {
         let last_port = nodes.last().unwrap().port;
         let peer_proxy = proxies.into_iter().find(|proxy| proxy.node_port == last_port).unwrap();
-        let tool_proxy = Proxy::start(&nodes[0]);
+        let tool_proxy = Proxy::start(&nodes[0], ROUND_TRIP_TIME);
 
         DelayedCluster { nodes, peer_proxy, tool_proxy }
     }
@@ -132,18 +114,8 @@ impl DelayedCluster {
     }
 }
 
-/// Starts nodes that each advertise a proxy, and waits until all are ready.
-fn start_behind_proxies(count: usize, options: &[&str]) -> (Vec<Node>, Vec<Proxy>) {
+fn start_nodes(count: usize, options: &[&str]) -> (Vec<Node>, Vec<Proxy>) {
     let mut nodes: Vec<Node> = (0..count).map(|_| Node::disk().with(options)).collect();
-    let proxies: Vec<Proxy> = nodes.iter().map(Proxy::start).collect();
-
-    for (node, proxy) in nodes.iter_mut().zip(&proxies) {
-        node.options.push(format!("--advertise={}", proxy.address));
-        node.seeds = proxies.iter().map(|seed| seed.address.clone()).collect();
-        node.restart();
-    }
-    for node in &nodes {
-        wait_until_ready(node);
-    }
+    let proxies = start_behind_proxies(&mut nodes, ROUND_TRIP_TIME);
     (nodes, proxies)
 }
