@@ -317,15 +317,28 @@ fn configure_local_node(configuration: &mut Configuration, node_count: u16, port
         configuration.replication.advertise = Some(local_node_address(configuration.bind, port));
     }
 
+    let cluster_ports = first_port..first_port.saturating_add(node_count);
+    let mut other_nodes = Vec::new();
+    for peer_port in cluster_ports.clone() {
+        if peer_port != port {
+            other_nodes.push(local_node_address(configuration.bind, peer_port));
+        }
+    }
+
+    // This is a way to add a node, so it is no error. But the user may only have wanted a port.
+    if !cluster_ports.contains(&port) {
+        warn!(
+            "--only {port} is not a port of this cluster, so this node joins any nodes at {}, and \
+             shares their data: a write or FLUSHALL here changes it there too. For a separate \
+             store, run 'kvstore server {port}'",
+            other_nodes.join(", ")
+        );
+    }
+
     // In Raft mode, a node without seeds creates a new cluster, and the others then join it.
     let creates_cluster = configuration.raft.is_on && port == first_port;
     if !creates_cluster {
-        for peer_port in first_port..first_port.saturating_add(node_count) {
-            if peer_port != port {
-                let seed = local_node_address(configuration.bind, peer_port);
-                configuration.replication.seeds.push(seed);
-            }
-        }
+        configuration.replication.seeds.extend(other_nodes);
     }
 
     if let Some(data_dir) = &mut configuration.data_dir {

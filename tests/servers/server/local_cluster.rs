@@ -10,8 +10,9 @@ use std::thread;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, RawConnection, Server, Terminal, assert_like, binary, free_ports, have, kvstore,
-    lines_of, require, run, run_client, shell_quote, signal, skip, spawn, wait_until,
+    ChildGuard, RawConnection, Server, Terminal, assert_lacks_message, assert_like, binary,
+    free_ports, have, kvstore, lines_of, replicate, require, run, run_client, shell_quote, signal,
+    skip, spawn, wait_until,
 };
 
 #[test]
@@ -47,6 +48,23 @@ fn several_nodes_in_one_terminal_outlive_one_of_them() {
     // The other nodes end when their supervisor is killed.
     drop(supervisor);
     wait_until("the nodes have ended", || TcpStream::connect(("127.0.0.1", port + 2)).is_err());
+}
+
+#[test]
+fn a_node_outside_the_ports_of_its_cluster_warns_and_still_joins() {
+    const WARNING: &str = "is not a port of this cluster";
+
+    let first = free_ports(3);
+    let last = first + 1;
+    let outside = first + 2;
+    let [member, outsider] = [last, outside].map(|port| {
+        Server::spawn(kvstore(format!("server {first} --nodes 2 --only {port}"))).unwrap()
+    });
+
+    outsider.wait_for_log(WARNING);
+    assert_like(outsider.log(), format!("…:{first}, …:{last}, …'kvstore server {outside}'…"));
+    replicate(&outsider, "SET name Dylan", &member);
+    assert_lacks_message(member.log(), "src/config", WARNING);
 }
 
 #[test]
