@@ -19,7 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much of a reply is read. That is enough for the headers of any usual web server.
 const REPLY_BYTES_MAX: usize = 64 * 1024;
 
-const REQUEST: &[u8] = b"GET /livez HTTP/1.0\r\nHost: localhost\r\n\r\n";
+/// There is no `Host:` line. Redis takes that for an attack, and hangs up as a node might.
+const REQUEST: &[u8] = b"GET /livez HTTP/1.0\r\n\r\n";
 const NODE_BODY: &str = "alive\n";
 
 /// What a probe has found on a port.

@@ -6,9 +6,10 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::common::network::Network;
+use crate::common::released::oldest_release;
 use crate::common::{
-    ChildGuard, Server, assert_has, assert_like, binary, have, lines_of, require, run, signal,
-    spawn, wait_for_text,
+    ChildGuard, Server, assert_has, assert_like, binary, have, have_redis, lines_of, require, run,
+    signal, spawn, wait_for_text,
 };
 
 /// A node refuses `INCR` while its cluster has another member, so `INCR` shows whether the second
@@ -88,6 +89,36 @@ fn a_web_server_on_the_default_port_is_not_taken_for_a_node() {
 
     let raft = machine.start(&format!("8082 --raft --data-dir {}", directory.path().display()));
     raft.wait_for_log("another program is listening on port 8080");
+}
+
+#[test]
+fn a_redis_on_the_default_port_is_not_taken_for_a_node() {
+    require!(have_redis());
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directory = TempDir::new().unwrap();
+    let mut redis = machine.0.run_on(0, Path::new("redis-server"));
+    redis.args(["--bind", "127.0.0.1", "--port", "8080", "--save", ""]);
+    let _redis = ChildGuard(spawn(redis.current_dir(&directory)));
+    wait_for_text("PONG", || machine.query(8080, "PING"));
+
+    let node = machine.start("8081");
+
+    node.wait_for_log("not using port 8080 as a seed");
+    wait_for_text("1\n", || machine.query(8081, "INCR visits"));
+}
+
+#[test]
+#[ignore = "builds the oldest supported release"]
+fn the_probe_recognizes_a_node_of_version_0_5() {
+    let Some(old) = oldest_release() else { return };
+    let Some(machine) = ScriptMachine::create() else { return };
+    let mut command = machine.0.run_on(0, old);
+    command.args(["server", "8080"]);
+    let _old_node = Server::spawn(command).expect("the server starts");
+
+    let _new_node = machine.join("8081", "Ada");
+
+    assert_has(machine.query(8081, "PEERS"), ":8080");
 }
 
 /// The script's seeds are only guesses, so their silence is no sign of missing data.
