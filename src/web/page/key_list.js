@@ -26,6 +26,7 @@ const keyList = {
 /**
  * Parses a percent-encoded key. A key can be any bytes, so only `encoded` identifies it exactly.
  * `label` is for display, and `isPlainText` says that the label is the key itself, without escapes.
+ * A label with escapes can be pasted at the prompt, in double quotes.
  */
 function parseKey(encoded) {
   let text;
@@ -36,8 +37,14 @@ function parseKey(encoded) {
     return { encoded, label: escapeInvisible(binaryKeyLabel(encoded)), isPlainText: false };
   }
 
-  const label = escapeInvisible(text);
-  return { encoded, label, isPlainText: label === text };
+  const isPlainText = escapeInvisible(text) === text;
+  const label = isPlainText ? text : escapeInvisible(escapeForQuotes(text));
+  return { encoded, label, isPlainText };
+}
+
+/** Escapes the backslash and the double quote, which have a meaning in the prompt's double quotes. */
+function escapeForQuotes(text) {
+  return text.replace(/["\\]/g, "\\$&");
 }
 
 /** Decodes a key byte by byte, and escapes every byte that is not printable ASCII. */
@@ -46,7 +53,7 @@ function binaryKeyLabel(encoded) {
     const byte = Number.parseInt(hex, 16);
     const char = String.fromCharCode(byte);
     const isPrintable = byte >= 0x20 && byte <= 0x7e;
-    return isPrintable ? char : escapeChar(char);
+    return isPrintable ? escapeForQuotes(char) : escapeByte(byte);
   });
 }
 

@@ -196,7 +196,7 @@ fn every_key_is_addressed_by_its_bytes() {
         (b"\x00\x7f", "\\x00\\x7f"),
         (b"100%\xff\xfe", "100%\\xff\\xfe"),
         (b" two spaces ", "\\x20two spaces\\x20"),
-        ("admin\u{200b}\u{85}".as_bytes(), "admin\\u{200b}\\x85"),
+        ("admin\u{200b}\u{85}".as_bytes(), r"admin\xe2\x80\x8b\xc2\x85"),
     ] {
         connection.set(key, "before");
         browser.select_first_key(shown);

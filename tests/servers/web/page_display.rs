@@ -4,7 +4,9 @@ use serde_json::json;
 
 use crate::common::awkward_keys::{DECEPTIVE_KEYS, READABLE_KEYS};
 use crate::common::browser::Browser;
-use crate::common::{RawConnection, assert_has, assert_like, start_and_connect};
+use crate::common::{
+    RawConnection, Server, assert_has, assert_like, kvstore, run, start_and_connect,
+};
 
 /// Starting a browser takes longer than any of the checks, so they share one.
 #[test]
@@ -17,6 +19,7 @@ fn awkward_names_keys_and_times_are_shown_truly_in_ci() {
 
     assert_has(browser.text("#second-node"), r" --cluster 'team'\''s$1' --peer localhost:");
     check_that_only_hidden_characters_are_escaped(&browser);
+    check_that_escaped_keys_can_be_pasted_at_the_prompt(&browser, &server);
     check_that_another_day_has_its_date(&browser, &mut connection);
     check_that_long_keys_do_no_harm(&browser, &mut connection);
 }
@@ -29,6 +32,28 @@ fn check_that_only_hidden_characters_are_escaped(browser: &Browser) {
         assert_has(label_of(browser, key), r"\");
     }
     assert_eq!(label_of(browser, "a user "), r"a user\x20");
+}
+
+fn check_that_escaped_keys_can_be_pasted_at_the_prompt(browser: &Browser, server: &Server) {
+    let every_byte: Vec<u8> = (0..=u8::MAX).collect();
+    let mut keys = vec![every_byte.as_slice(), "a\u{a0}b".as_bytes(), b"a\xa0b", br#""C:\new" "#];
+    keys.extend(DECEPTIVE_KEYS.map(str::as_bytes));
+
+    let mut connection = server.connect();
+    for key in &keys {
+        connection.set(key, "value");
+    }
+    browser.eval("reloadKeyList()");
+    browser.wait_until(&format!("keyList.keys.length === {}", keys.len()));
+
+    let mut lines = String::new();
+    for label in browser.eval("keyList.keys.map(key => key.label)").as_array().unwrap() {
+        lines += &format!("DEL \"{}\"\n", label.as_str().unwrap());
+    }
+    run(&mut kvstore(format!("client localhost {}", server.port)), lines).success();
+
+    connection.check("KEYS * -> []");
+    browser.eval("reloadKeyList()");
 }
 
 fn check_that_another_day_has_its_date(browser: &Browser, connection: &mut RawConnection) {

@@ -59,17 +59,14 @@ function formatHexByte(byte) {
   return byte.toString(16).padStart(2, "0");
 }
 
-/** Returns the escape sequence for one character, such as `\n`, `\x7f` or `\u{200b}`. */
-function escapeChar(char) {
-  if (SHORT_ESCAPES.has(char)) {
-    return SHORT_ESCAPES.get(char);
-  }
+/** Returns the escape sequence for one byte, such as `\n` or `\x7f`. */
+function escapeByte(byte) {
+  return SHORT_ESCAPES.get(String.fromCharCode(byte)) ?? `\\x${formatHexByte(byte)}`;
+}
 
-  const codePoint = char.codePointAt(0);
-  if (codePoint <= 0xff) {
-    return `\\x${formatHexByte(codePoint)}`;
-  }
-  return `\\u{${codePoint.toString(16)}}`;
+/** Escapes each byte of a character's UTF-8, because the prompt has no escape for a code point. */
+function escapeChar(char) {
+  return Array.from(new TextEncoder().encode(char), escapeByte).join("");
 }
 
 /**
