@@ -17,6 +17,12 @@ use crate::web::authorize_with;
 /// nodes stay free for more nodes.
 const PAGE_PORT_OFFSET: u16 = 1000;
 
+/// The ports above 1,000 that browsers refuse to open: the "bad ports" of the Fetch standard.
+const BLOCKED_PORTS: [u16; 19] = [
+    1719, 1720, 1723, 2049, 3659, 4045, 4190, 5060, 5061, 6000, 6566, 6665, 6666, 6667, 6668, 6669,
+    6679, 6697, 10080,
+];
+
 /// Makes the system choose a free port.
 const ANY_PORT: u16 = 0;
 
@@ -41,8 +47,7 @@ pub(in crate::tools) struct PageListener {
 impl PageListener {
     /// Opens a port for the page of the cluster whose first node is at `first_port`.
     pub(in crate::tools) fn bind(first_port: u16) -> Result<Self> {
-        let preferred_port = first_port.checked_add(PAGE_PORT_OFFSET).unwrap_or(ANY_PORT);
-        let sockets = listen_on_localhost(preferred_port)
+        let sockets = listen_on_localhost(choose_page_port(first_port))
             .or_else(|_| listen_on_localhost(ANY_PORT))
             .map_err(|error| Error::Fatal(format!("cannot open a port for the page: {error}")))?;
         Ok(PageListener { port: sockets[0].local_addr()?.port(), sockets })
@@ -55,6 +60,13 @@ impl PageListener {
             spawn("page-accept", move || accept_connections(&socket, &demo))?;
         }
         Ok(())
+    }
+}
+
+fn choose_page_port(first_port: u16) -> u16 {
+    match first_port.checked_add(PAGE_PORT_OFFSET) {
+        Some(port) if !BLOCKED_PORTS.contains(&port) => port,
+        _ => ANY_PORT,
     }
 }
 
@@ -167,4 +179,18 @@ fn authorize(request: &HttpRequest, demo: &Demo) -> Result<()> {
         }
         Ok(is_correct)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_avoids_a_port_that_is_blocked_or_does_not_exist() {
+        assert_eq!(choose_page_port(8080), 9080);
+
+        for first_port in [5000, 5666, 9080, 65000] {
+            assert_eq!(choose_page_port(first_port), ANY_PORT, "{first_port}");
+        }
+    }
 }
