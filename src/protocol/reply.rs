@@ -167,7 +167,7 @@ impl ReplyEncoder<'_> {
         }
     }
 
-    /// Writes a line such as `$5\r\n`. Every successful `GET` does this, so the digits are produced
+    /// Writes a line such as `$5\r\n`. A `GET` in RESP does this, so the digits are produced
     /// by hand, which is faster than `write!`.
     #[inline(always)]
     fn prefixed_integer(&mut self, type_byte: u8, number: i64) {

@@ -3,7 +3,8 @@
 //! A client sends an `MSET` of half a million keys. The leader normally evaluates and encodes a
 //! request under the replica's lock. Heartbeats need that lock too, so the followers would hear
 //! nothing in the meantime, and could elect another leader. But an `MSET` does not depend on the
-//! stored values. So its entry is built first, and only appended under the lock.
+//! stored values. So its entry is built first, and only appended under the lock. The same goes for
+//! a single plain `SET` above 1 MiB.
 //!
 //! An `MSET` that is forwarded by a follower, or is part of a transaction, takes the normal path.
 

@@ -132,8 +132,9 @@ fn next_quoted_arg(rest: &mut &[u8], quote: u8) -> Result<Vec<u8>, TokenizeError
     Err(if is_finished { TokenizeError::TextAfterQuote } else { unclosed })
 }
 
-/// Returns whether the `rest` of a line after a stray double quote closes every quote that it
-/// opens. That holds in `"She said "hello""`, but not in `"She said "hello" and`.
+/// Returns whether the `rest` of a line after a stray double quote has its double quotes in pairs,
+/// and no single quote outside them. That holds in `"She said "hello""`, but not in
+/// `"She said "hello" and`.
 fn are_quotes_paired(mut rest: &[u8]) -> bool {
     let mut is_open = false;
     while let Some(&byte) = rest.split_off_first() {
