@@ -74,20 +74,38 @@ fn a_graceful_stop_under_load_keeps_every_acknowledged_write_on_the_disk() {
 
 #[test]
 fn a_graceful_stop_waits_for_the_live_peer_and_not_for_the_dead_one() {
-    const OBSERVATION_TIME: Duration = Duration::from_millis(300);
-    // A stop that waited for the dead peer would run into its timeout.
-    const STOP_TIMEOUT_SECS: u64 = 5;
+    let [mut node, paused_peer, mut dead_peer] = start_with_lagging_peer();
+    dead_peer.kill();
+    wait_until_lost(&node, dead_peer.port);
+
+    check_that_the_stop_waits(&mut node, &paused_peer);
+}
+
+#[test]
+fn a_graceful_stop_waits_for_a_slow_peer_although_another_has_every_write() {
+    let [mut node, paused_peer, _quick_peer] = start_with_lagging_peer();
+
+    check_that_the_stop_waits(&mut node, &paused_peer);
+}
+
+/// Returns a node that has made two writes, a paused peer that lacks them, and one that has them.
+fn start_with_lagging_peer() -> [Node; 3] {
+    let [node, paused_peer, other_peer] = start_in_memory(&[]);
+    paused_peer.set_paused(true);
 
     // The first write may be in the paused peer's socket. The second is not sent to that peer until
     // it has acknowledged the first.
-    let [mut node, paused_peer, mut dead_peer] = start_in_memory(&[]);
-    paused_peer.set_paused(true);
     for key in ["first", "second"] {
         assert_ok(&node, &format!("SET {key} v"));
-        wait_for_value(&dead_peer, key, Some("v"));
+        wait_for_value(&other_peer, key, Some("v"));
     }
-    dead_peer.kill();
-    wait_until_lost(&node, dead_peer.port);
+    [node, paused_peer, other_peer]
+}
+
+fn check_that_the_stop_waits(node: &mut Node, paused_peer: &Node) {
+    const OBSERVATION_TIME: Duration = Duration::from_millis(300);
+    // A stop that waited for a dead peer would run into its timeout.
+    const STOP_TIMEOUT_SECS: u64 = 5;
 
     let mut server = node.take();
     let started_at = Instant::now();
@@ -98,7 +116,7 @@ fn a_graceful_stop_waits_for_the_live_peer_and_not_for_the_dead_one() {
 
     assert_eq!(server.exit_code(), Some(0));
     assert_within(STOP_TIMEOUT_SECS, started_at);
-    assert_eq!(query(&paused_peer, "MGET first second"), "v\nv\n");
+    assert_eq!(query(paused_peer, "MGET first second"), "v\nv\n");
 }
 
 #[test]

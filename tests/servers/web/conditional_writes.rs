@@ -36,6 +36,19 @@ fn a_write_happens_only_if_its_condition_holds() {
     check_write(&server, "PUT", &["If-Match: \"1\"", "If-Match: \"0\"", "If-None-Match: *"], 204);
 }
 
+/// A client can have a newer ETag from another node. It has still not seen this node's value.
+#[test]
+fn if_match_refuses_an_etag_that_is_newer_than_the_value() {
+    let server = Server::start(&[]);
+    let current = check_write(&server, "PUT", &[], 204);
+    let version = u128::from_str_radix(current.trim_matches('"'), 16).unwrap();
+    let condition = format!("If-Match: \"{:032x}\"", version + 1);
+
+    for method in ["PUT", "DELETE", "GET"] {
+        assert_eq!(check_write(&server, method, &[&condition], 412), current);
+    }
+}
+
 #[test]
 fn two_clients_that_increment_one_counter_lose_no_update() {
     let server = Server::start(&[]);
