@@ -215,7 +215,7 @@ impl ForwardQueue {
         }
     }
 
-    /// Cancels the request of a client that has stopped waiting, and returns its outcome. A request
+    /// Takes a request out of the queue, and returns what is known of its outcome now. A request
     /// that a link has already taken cannot be cancelled (the cancellation rule).
     pub fn cancel(&self, completion: &CompletionHandle) -> LeaderOutcome {
         let mut queue = lock(&self.requests);

@@ -30,7 +30,8 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two audits through the same node.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a client waits for a Raft node. By default, the node gives up after three seconds.
+/// How long a client waits for a Raft node. By default, a node without a majority gives up after
+/// about three seconds.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long a single write waits for the attempts before it to end. During a partition, they end

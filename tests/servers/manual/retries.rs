@@ -186,7 +186,7 @@ fn a_client_that_retries_learns_that_it_holds_the_lock() {
         }
         assert_eq!(send(scenario.other_node, &lock_request("bob-2")), "'ann-1'");
 
-        // Naive: without `GET`, null is a refusal, and the holder itself gets one.
+        // Naive: without `GET`, the retry is refused although Ann holds the lock.
         if scenario.fault == Fault::LostReply {
             assert_eq!(scenario.repeat("SET naive ann-1 NX", "SET naive bob-1 NX"), "nil");
             scenario.check("GET naive -> 'ann-1'");
