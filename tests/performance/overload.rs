@@ -13,7 +13,8 @@
 //! Each measurement has three new nodes. `strace` delays their fsyncs, and proxies delay their
 //! links. These delays set the pace, so the machine's speed matters little.
 //!
-//! Each client waits for its replies before it sends more. Clients that give up are left out.
+//! Each client waits for its replies before it sends more, and never gives up. All write the same
+//! key, so that the data fits into a small `--max-memory`.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -29,7 +30,9 @@ use clap::{Parser, ValueEnum, value_parser};
 use kvstore::client::encode_request;
 
 use crate::common::delayed_nodes::start_behind_proxies;
-use crate::common::{Node, RaftCluster, command_from, have, median, replication_number};
+use crate::common::{
+    Node, RaftCluster, assert_has, command_from, have, median, replication_number,
+};
 
 const VALUE_BYTES: usize = 500_000;
 
@@ -226,6 +229,7 @@ fn run_client(port: u16, requests: &[Vec<u8>], replies: &Mutex<Replies>) -> io::
             } else if reply.contains("outcome unknown") {
                 replies.in_doubt += 1;
             } else {
+                assert_has(&reply, "not stored");
                 replies.refused += 1;
             }
         }

@@ -530,7 +530,8 @@ mod tests {
     fn rejected_requests_leave_the_queue_and_are_safe_to_retry() {
         let queue = ForwardQueue::default();
         let completions =
-            [enqueue(&queue, &write(b"a", 1)), enqueue(&queue, &LeaderRequest::ReadIndex)];
+            [write(b"a", 1), LeaderRequest::ReadIndex, LeaderRequest::RemoveMember(7)]
+                .map(|request| enqueue(&queue, &request));
 
         queue.reject_all();
 

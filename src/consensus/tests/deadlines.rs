@@ -1,7 +1,7 @@
 //! A write that gets its turn just before its deadline, as the writes of an overloaded cluster do.
 //!
 //! The driver reads the real clock, so these tests let real time pass. But the machine's speed does
-//! not decide the verdict: a test that has missed its moment starts again with a longer timeout.
+//! not decide the verdict: a test that has missed its moment starts again.
 
 use super::clients::{TestClient, assert_fails_with, plain_set, write};
 use super::links::{TestLink, elect, follow_node_2, follower_of_node_2};
@@ -44,7 +44,8 @@ fn forward_with_late_reply(reply: fn(&mut TestLink)) -> LeaderOutcome {
         reply(&mut link);
         let is_within_grace = Instant::now() < deadline + REPLY_GRACE;
 
-        let outcome = client.wait_for_result().expect("the client returns any outcome");
+        let outcome = client.wait_for_result().expect("the closure cannot fail");
+        assert!(deadline.elapsed() < TEST_TIMEOUT / 2, "the grace is as long as a request timeout");
         is_within_grace.then_some(outcome)
     })
 }

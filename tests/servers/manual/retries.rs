@@ -278,20 +278,31 @@ fn the_curl_example_writes_nothing_after_its_read_has_failed() {
     require!(have("curl", "curl"));
     let (server, mut connection) = start_and_connect(&[]);
     connection.set("count", "50");
+    let example = find_block(HTTP_PAGE, "console", "If-Match");
+
+    run_with_failing_read(&example, &server);
+    connection.expect_value("count", "50");
+
+    // Naive: write without a look at the saved ETag.
+    run_with_failing_read(&example.replace("test -s target/etag && ", ""), &server);
+    connection.expect_value("count", "2");
+}
+
+/// Runs the commands of `example`. Its writes reach `server`, but its read gets no response.
+fn run_with_failing_read(example: &str, server: &Server) {
+    const ADDRESS_ON_PAGE: &str = "localhost:9000";
+
     let broken_address = format!("127.0.0.1:{}", listen(drop));
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("target")).unwrap();
 
-    let example = find_block(HTTP_PAGE, "console", "If-Match");
     for command in example.lines().filter_map(|line| line.strip_prefix("$ ")) {
+        assert_has(command, ADDRESS_ON_PAGE);
         let is_write = command.contains("-X PUT");
         let address = if is_write { &server.address() } else { &broken_address };
-        let command = command.replace("localhost:9000", address);
-        run(
-            Command::new("sh").args(["-c", &command]).env("no_proxy", "*").current_dir(&folder),
-            "",
-        );
-    }
 
-    connection.expect_value("count", "50");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &command.replace(ADDRESS_ON_PAGE, address)]);
+        run(shell.env("no_proxy", "*").current_dir(&folder), "");
+    }
 }
