@@ -88,7 +88,7 @@ function renderInspector() {
   const inspected = inspectedNodes();
   const versions = inspectedVersions();
 
-  const label = selectedKey ? selectedKey.label : escapeInvisible(byId("name").value);
+  const label = selectedKey ? selectedKey.label : escapeKey(byId("name").value);
   const title = inspected.length > 0 ? `“${label}” on every node` : "The same key on every node";
   setText(byId("inspector-title"), nodes.length === 1 ? "The stored record" : title);
 

@@ -37,14 +37,8 @@ function parseKey(encoded) {
     return { encoded, label: escapeInvisible(binaryKeyLabel(encoded)), isPlainText: false };
   }
 
-  const isPlainText = escapeInvisible(text) === text;
-  const label = isPlainText ? text : escapeInvisible(escapeForQuotes(text));
-  return { encoded, label, isPlainText };
-}
-
-/** Escapes the backslash and the double quote, which have a meaning in the prompt's double quotes. */
-function escapeForQuotes(text) {
-  return text.replace(/["\\]/g, "\\$&");
+  const label = escapeKey(text);
+  return { encoded, label, isPlainText: label === text };
 }
 
 /** Decodes a key byte by byte, and escapes every byte that is not printable ASCII. */

@@ -208,7 +208,7 @@ function describeContents(entry) {
     return "";
   }
 
-  const key = escapeInvisible(entry.key);
+  const key = escapeKey(entry.key);
   return entry.value === null ? `: deletes ${key}` : `: ${key} = ${escapeInvisible(entry.value)}`;
 }
 

@@ -79,3 +79,14 @@ function escapeInvisible(text, keptChars = "") {
     return needsEscape ? escapeChar(invisibleChar) : match;
   });
 }
+
+/** Escapes the backslash and the double quote, which have a meaning in the prompt's double quotes. */
+function escapeForQuotes(text) {
+  return text.replace(/["\\]/g, "\\$&");
+}
+
+/** Returns `key` itself if all of it is visible, and otherwise as the prompt reads it in double quotes. */
+function escapeKey(key) {
+  const isVisible = escapeInvisible(key) === key;
+  return isVisible ? key : escapeInvisible(escapeForQuotes(key));
+}
