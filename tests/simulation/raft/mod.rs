@@ -167,9 +167,9 @@ bugs! {
     // Bugs that lose committed entries.
 
     /// A leader commits an entry of an older term because a majority has it (Figure 8).
-    OlderTermCommittedByCounting: random_faults, 39_888..99_888;
+    OlderTermCommittedByCounting: random_faults, 50_281..110_281;
     /// One membership change removes two voters, so the old and new majorities need not overlap.
-    TwoVotersRemovedAtOnce: random_faults, 1_366..3_366;
+    TwoVotersRemovedAtOnce: random_faults, 1_546..3_546;
     /// A node that has lost its disk rejoins under its old id.
     WipedNodeKeepsItsId: random_faults, 145..2_145;
 
@@ -178,7 +178,7 @@ bugs! {
     /// A leader serves a read without confirming that it is still the leader.
     LeaderReadsWithoutQuorum: random_faults, 61..2_061;
     /// A leader confirms a read with a round that began before the read did.
-    LeaderReadsWithStaleRound: random_faults, 1_114..3_114;
+    LeaderReadsWithStaleRound: random_faults, 1_392..3_392;
     /// A leader evaluates a write against a store that lacks committed entries.
     WriteEvaluatedOnStaleStore: random_faults, 3..2_003;
     /// A leader replies to the delete of a missing key without waiting for a commit.
@@ -201,20 +201,20 @@ bugs! {
     /// A state transfer does not delete the keys that only the follower has.
     TransferKeepsDeletedKeys: random_faults, 282..2_282;
     /// A follower merges records of a state transfer although it has applied entries since then.
-    StaleTransferMerged: random_faults, 29_208..89_208;
+    StaleTransferMerged: random_faults, 32_990..92_990;
     /// A follower serves a read although a state transfer has changed its store in the meantime.
-    ReadDuringTransfer: random_faults, 647..2_647;
+    ReadDuringTransfer: random_faults, 939..2_939;
 
     // Caught by other checks.
 
     /// A transaction is executed although a key that it watches has changed.
     WatchedKeysIgnored: random_faults, 11..2_011;
     /// A follower that installs a snapshot keeps the conflicting entries that come after it.
-    InstallKeepsConflictingEntries: random_faults, 2_229..8_229;
+    InstallKeepsConflictingEntries: random_faults, 2_651..8_651;
     /// A follower considers a snapshot installed before it is on disk.
     InstalledBeforeSnapshotIsDurable: random_faults, 47..2_047;
     /// Nodes with different cluster ids accept each other's connections.
     ClusterIdIgnored: random_faults, 672..2_672;
     /// The operator recovers from the survivor with the longest log, not the most up-to-date one.
-    RecoveredFromLongestLog: random_faults, 7_015..27_015;
+    RecoveredFromLongestLog: random_faults, 9_489..29_489;
 }
