@@ -211,8 +211,8 @@ pub struct RaftOptions {
     #[arg(default_value = "1000", value_parser = parse_election_timeout, requires = "is_on")]
     pub election_timeout: Duration,
 
-    /// With --raft, how long a request waits for a leader and a majority before it fails, from 1 to
-    /// 60
+    /// With --raft, how long a request may wait for a leader, for room in the log, or for a
+    /// majority, from 1 to 60. These waits can add up
     #[arg(long = "request-timeout", env = "KVSTORE_REQUEST_TIMEOUT", value_name = "SECS")]
     #[arg(default_value = "3", requires = "is_on")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=60).map(Duration::from_secs))]
