@@ -32,7 +32,8 @@ use crate::protocol::http::{HttpRequest, HttpResponse, content_type};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for each read or write. This must exceed the three seconds that a node without
-/// a leader takes to respond with an error.
+/// a leader takes to respond with an error. A write at an overloaded member can take longer, and
+/// its outcome is then unknown.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum length of a response, which is buffered in full. A larger value must be requested

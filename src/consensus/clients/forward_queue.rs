@@ -27,11 +27,11 @@ use crate::peers::messages::raft_messages::ForwardReply;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::raft::{EntryId, ReadRound};
 
-/// Limits the writes in one batch. The reply has a result for each proposal, and should stay small.
-const BATCH_WRITES_MAX: usize = 512;
+/// Limits the proposals in one batch. The reply has a result for each, and should stay small.
+const BATCH_PROPOSALS_MAX: usize = 512;
 
-/// The size charged for each request on top of its bytes, which enforces [`BATCH_WRITES_MAX`].
-const REQUEST_OVERHEAD_BYTES: usize = FORWARD_BYTES_MAX / BATCH_WRITES_MAX;
+/// The size charged for each request on top of its bytes, which enforces [`BATCH_PROPOSALS_MAX`].
+const REQUEST_OVERHEAD_BYTES: usize = FORWARD_BYTES_MAX / BATCH_PROPOSALS_MAX;
 
 /// A request that only the leader can handle.
 #[derive(Clone, Debug)]
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_at_most_512_writes_but_any_number_of_reads() {
+    fn a_batch_has_at_most_512_proposals_but_any_number_of_reads() {
         assert_eq!(split_into_batches(&vec![write(b"a", 1); 500]).len(), 1);
         assert_eq!(split_into_batches(&vec![write(b"a", 1); 513]).len(), 2);
         assert_eq!(split_into_batches(&vec![LeaderRequest::ReadIndex; 513]).len(), 1);

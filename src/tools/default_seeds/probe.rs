@@ -19,7 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much of a reply is read. That is enough for the headers of any usual web server.
 const REPLY_BYTES_MAX: usize = 64 * 1024;
 
-/// A `Host:` line would make Redis suspect an attack and hang up, and so pass for a node.
+/// The request has no `Host:` line. Redis takes such a line for an attack and hangs up, and a
+/// program that hangs up counts as a node.
 const REQUEST: &[u8] = b"GET /livez HTTP/1.0\r\n\r\n";
 const NODE_BODY: &str = "alive\n";
 
