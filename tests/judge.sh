@@ -46,6 +46,9 @@ compile_judge() {
 # Under `ulimit -f`, let a write fail with an error that can be reported, and not with a signal.
 trap '' XFSZ
 
+# After Ctrl-C, rustc exits as it does after an error, for which this script would give advice.
+trap 'exit 130' INT
+
 # Compile the judge if it is missing or out of date. It uses only `std`, so this takes seconds.
 if [ ! -s "$judge" ] || [ -n "$(find "${sources[@]}" -newer "$judge")" ]; then
     compile_judge

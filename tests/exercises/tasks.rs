@@ -222,7 +222,7 @@ fn ctrl_c_during_any_compilation_gives_no_verdict_and_no_advice() {
 
     learner.interrupt_compilation("task.sh", "3", "first.rs").expect(130, announcement, "");
     learner.interrupt_compilation("write_raft.sh", "4", "raft.rs").expect(130, "", "");
-    learner.interrupt_compilation("task.sh", "3", "judge.rs").expect(130, announcement, "…");
+    learner.interrupt_compilation("task.sh", "3", "judge.rs").expect(130, announcement, "");
 
     assert_eq!(learner.count_files("target"), 0);
 }
