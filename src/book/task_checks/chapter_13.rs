@@ -5,13 +5,13 @@
 //! entry that is applied twice.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use std::{mem, thread};
+use std::{panic, thread};
 
 use super::scenario::{A, B, C, Scenario};
-use super::{Verdict, fail};
-use crate::simulation::{Cluster, DISK, Event, NODE_NAMES, NodeId, start_node, watchdog};
+use super::{Verdict, fail, silence_panics};
+use crate::simulation::{Cluster, DISK, Event, NODE_NAMES, NodeId, watchdog};
 use crate::{ELECTION_TICKS_MIN, Replica, run_ticker};
 
 const COMPACTION: &str = "nodes must still compact their logs, even while a peer is down";
@@ -133,12 +133,13 @@ fn expect_compaction(scenario: &mut Scenario, node: NodeId) -> Verdict {
 fn tick_until_compacted(cluster: &mut Cluster, node: NodeId) {
     let replica = Arc::new(Mutex::new(cluster.nodes.remove(node)));
 
-    // Each thread has its own table of files, so the ticker needs a copy.
-    let files = DISK.with_borrow(BTreeMap::clone);
+    // Each thread has its own table of files, so the table goes to the ticker and comes back.
+    let files = DISK.take();
     let ticker_replica = Arc::clone(&replica);
-    thread::spawn(move || {
+    let ticker = thread::spawn(move || {
         DISK.set(files);
-        run_ticker(&ticker_replica);
+        let _ = panic::catch_unwind(|| run_ticker(&ticker_replica));
+        DISK.take()
     });
 
     // Count polls instead of reading a clock, so that a busy machine gives the node more time.
@@ -154,12 +155,29 @@ fn tick_until_compacted(cluster: &mut Cluster, node: NodeId) {
         }
     }
 
-    // The ticker never returns. Leave it a node from outside the cluster, and take this one back.
-    let outsider = start_node(NODE_NAMES.len() - 1, NODE_NAMES.len());
-    let replica = mem::replace(&mut *replica.lock().unwrap(), outsider);
+    // The ticker never returns, so make its next `lock().unwrap()` panic.
+    let _guard = watchdog::watch(node, "runs its ticker");
+    let files = silence_panics(|| {
+        poison(&replica);
+        ticker.join().expect("the thread catches the ticker's panic")
+    });
+    DISK.set(files);
+
+    let replica = Arc::into_inner(replica).expect("the ticker has ended");
+    let replica = replica.into_inner().unwrap_or_else(PoisonError::into_inner);
+
+    // If the ticker has left the compaction to yet another thread, its table lacks the new log.
     let file = Arc::clone(&replica.wal.contents);
     DISK.with_borrow_mut(|disk| disk.insert(replica.wal_path.clone(), file));
     cluster.nodes.insert(node, replica);
+}
+
+/// Panics while it holds the mutex. From then on, `lock` returns an error in every thread.
+fn poison(replica: &Mutex<Replica>) {
+    let _ = panic::catch_unwind(|| {
+        let _locked = replica.lock();
+        panic!("this poisons the mutex");
+    });
 }
 
 /// Says where a node keeps too many applied entries, if anywhere.
