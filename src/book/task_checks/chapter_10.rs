@@ -115,7 +115,9 @@ fn interrupt_syncer() -> Verdict {
         let _guard = watchdog::watch(A, "runs its syncer");
         let replica = Mutex::new(cluster.nodes.remove(A));
 
-        // While the disk is borrowed, an fsync panics. That poisons the mutex only if it is held.
+        // Stop the syncer at its fsync. `DISK` is a `RefCell`, which an fsync borrows mutably. That
+        // panics, because the disk is already borrowed here. If the syncer holds the mutex when it
+        // panics, Rust marks the mutex as *poisoned*, which `is_poisoned` shows afterwards.
         let syncer = AssertUnwindSafe(|| run_syncer(&replica, &wakeups));
         let result = DISK.with_borrow(|_| silence_panics(|| panic::catch_unwind(syncer)));
 

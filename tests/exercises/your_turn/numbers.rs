@@ -113,7 +113,8 @@ fn run_each_node_alone(cluster: &Cluster) -> Verdict {
         cluster.kill(node);
     }
 
-    // The numbers were right, although no message can have told one node how far another counted.
+    // Each node ran alone, so no message can have told it how far the others had counted. If two
+    // nodes accepted and yet repeated no number, they share something else, such as a file.
     if accepting_nodes > 1 {
         let expected = "a refusal from a node that cannot know the last number";
         return Err(cluster.transcript.report(SHARES_NOTHING, &[counter.name], expected));

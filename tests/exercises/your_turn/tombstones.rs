@@ -86,7 +86,8 @@ pub fn check(program: &Program) -> Verdict {
     conflicts.create()?;
     conflicts.restart_nodes(&[1, 2])?;
 
-    // These are in the channel as well.
+    // Create the same conflicts on new keys, without a restart. A restart empties the replication
+    // worker's channel, so only these writes can reach the peer through that worker too.
     conflicts.create()?;
     for value in SPECIAL_VALUES {
         conflicts.write_new_key(&[Delete(2), Put(1, value)])?;
@@ -150,8 +151,9 @@ impl Conflicts<'_> {
             Delete(node) => (node, None),
         };
 
-        // Check the newest keys first. They have seen no restart, so a mistake that needs none is
-        // not blamed on one.
+        // The report is about the first wrong key, so put the newest keys first. The older ones
+        // have been through a restart. Their report would say that a delete has not survived it,
+        // even if the store gets that delete wrong without any restart.
         self.outcomes.insert(0, Outcome { key, writer, value, is_recovered: false });
         Ok(())
     }
