@@ -11,10 +11,10 @@
 //! `--help` lists the options, and `extract_commit.sh` provides the sources of an old build.
 //!
 //! Each measurement has three new nodes. `strace` delays their fsyncs, and proxies delay their
-//! links. These delays set the pace, so the machine's speed matters little.
+//! links. These delays set the pace, as long as the machine has processor time to spare.
 //!
 //! Each client waits for its replies before it sends more, and never gives up. All write the same
-//! key, so that the data fits into a small `--max-memory`.
+//! key, so that the data fits into a small `--max-memory`. So the scripts also conflict.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -30,9 +30,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use kvstore::client::encode_request;
 
 use crate::common::delayed_nodes::start_behind_proxies;
-use crate::common::{
-    Node, RaftCluster, assert_has, command_from, have, median, replication_number,
-};
+use crate::common::{Node, RaftCluster, command_from, have, median, replication_number};
 
 const VALUE_BYTES: usize = 500_000;
 
@@ -183,7 +181,9 @@ fn measure(build: &Path, load: Load, options: &Options) -> Replies {
         thread::sleep(Duration::from_secs(options.seconds));
         let counted = mem::take(&mut *replies.lock().unwrap());
 
-        assert!(!clients.iter().any(|client| client.is_finished()), "a client has failed");
+        for client in clients {
+            assert!(!client.is_finished(), "a client has failed: {:?}", client.join());
+        }
         assert_eq!(replication_number(&cluster[node], "raft_term"), term, "there was an election");
 
         // This kills the nodes, which ends the clients.
@@ -228,9 +228,10 @@ fn run_client(port: u16, requests: &[Vec<u8>], replies: &Mutex<Replies>) -> io::
                 replies.acknowledged += 1;
             } else if reply.contains("outcome unknown") {
                 replies.in_doubt += 1;
-            } else {
-                assert_has(&reply, "not stored");
+            } else if reply.contains("not stored") || reply.contains("nothing was changed") {
                 replies.refused += 1;
+            } else {
+                return Err(io::Error::other(reply));
             }
         }
     }
