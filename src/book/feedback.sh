@@ -39,12 +39,12 @@ run_test() {
 # Prints the last story in the output of a test. Whatever comes before it is from other runs, and
 # whatever follows it is from Rust's test harness.
 find_story() {
-    awk '
-        /^Seed [0-9]+ fails after |^Scenario: / { count = 0; in_story = 1 }
-        /^Error: "/ { in_story = 0 }
-        in_story { lines[++count] = $0 }
-        END { for (number = 1; number <= count; number++) print lines[number] }
-    '
+    local title='/^Seed [0-9]+ fails after |^Scenario: /'
+
+    # `H` collects the lines, and `h` starts the collection afresh at each title.
+    sed -n -E -e H -e "${title}h" -e "\$x" -e "\$p" |
+        sed -n -E "$title,\$p" |
+        sed '/^Error: "/,$d'
 }
 
 # Succeeds if the learner's code has printed something in this story before it panicked.
