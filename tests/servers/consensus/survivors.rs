@@ -7,10 +7,11 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
+use crate::common::disk::directory_contents;
 use crate::common::{
-    FAST_ELECTIONS, NIL, Node, RaftCluster, Server, assert_has, export, http, query, readiness,
-    replication_number, run, run_kvstore, wait_for_field, wait_for_peers, wait_for_text,
-    wait_until, wait_until_ready,
+    ChildGuard, FAST_ELECTIONS, NIL, Node, RaftCluster, Server, assert_has, export, free_ports,
+    http, kvstore, query, readiness, replication_number, run, run_client, run_kvstore, spawn,
+    wait_for_field, wait_for_peers, wait_for_text, wait_until, wait_until_ready,
 };
 
 /// The new cluster must have a new identity. Otherwise a node that was wrongly given up for lost
@@ -139,7 +140,32 @@ fn a_directory_without_data_does_not_become_a_new_cluster() {
     for options in [&[][..], &["--salvage"]] {
         let output = run(&mut node.command_with(options), "");
         output.expect(1, "", "…has no data from which to create a cluster…");
+        assert_eq!(directory_contents(&node.directory()), []);
     }
+}
+
+/// Each node of a `--nodes` cluster has a subdirectory. If the refused command left a node's files
+/// in their parent, that would pass for a single node's directory, and the cluster could not start.
+#[test]
+fn a_local_cluster_still_starts_after_a_refused_force_new_cluster() {
+    let port = free_ports(2);
+    let directory = tempfile::tempdir().unwrap();
+    let command = |options: &str| {
+        let mut command = kvstore(format!("server {port} --nodes 2 --raft {options}"));
+        command.arg("--data-dir").arg(directory.path());
+        command
+    };
+
+    // Start the first node alone, which creates its subdirectory.
+    drop(Server::spawn(command(&format!("--only {port}"))).unwrap());
+    let contents = directory_contents(directory.path());
+
+    let refusal = run(&mut command("--force-new-cluster"), "");
+    refusal.expect(1, "", &format!("…started with --nodes…--data-dir …/{port}…"));
+    assert_eq!(directory_contents(directory.path()), contents);
+
+    let _supervisor = ChildGuard(spawn(&mut command("")));
+    wait_until("a write succeeds", || run_client(port + 1, "PUT name Dylan").stdout == "OK\n");
 }
 
 /// A node that skipped a damaged entry and carried on would no longer have the log that it has
