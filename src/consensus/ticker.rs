@@ -99,7 +99,7 @@ impl Ticker {
         self.update_disk_health();
         self.update_links(start_link);
         member_changes::propose_address_changes(&self.driver, &self.links);
-        warn_of_replaced_voters(&self.driver, &mut self.replaced_voters);
+        warn_of_replaced_voters(&self.driver, &self.links, &mut self.replaced_voters);
         self.lost_majority_warning.log_if_due(&self.driver, &self.refusals);
         if let Some(learner) = tick.learner_to_promote {
             member_changes::promote_learner(&self.driver, learner);
