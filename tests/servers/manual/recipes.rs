@@ -102,11 +102,13 @@ fn the_side_project_recipe_restores_its_nightly_backup() {
     assert_eq!(backups.lines().count(), 1, "{backups}");
     let restore = restore.replace("Mon", backups.trim_end());
 
-    // The data is lost. The next job fails, and must leave the good backup alone.
+    // The data is lost. The next job fails, and must leave only the good backup. A partial
+    // export could keep the disk full.
     node.kill();
     fs::remove_dir_all(machines.path(0, "data")).unwrap();
     let failed_job = run(&mut machines.cron_shell(0, job), "");
     assert_eq!(failed_job.code, Some(1));
+    assert_eq!(machines.run(0, "ls ~/kvstore/backups").success(), backups);
 
     let _node = machines.start_server(0, server);
     machines.run(0, &restore).success();

@@ -44,4 +44,4 @@ mod remedies;
 mod seeds;
 mod slow_links;
 mod tombstones;
-mod wrong_clock;
+pub mod wrong_clock;

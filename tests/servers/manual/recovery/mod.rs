@@ -1,0 +1,21 @@
+//! Follows each numbered procedure of `src/book/manual/recovery.md` while one more thing fails.
+//!
+//! A procedure that is tested only when all goes well can still destroy the last copy of the data.
+//! So each test here breaks a store, follows the steps, and adds a second fault. At the end, the
+//! nodes must have exactly the writes and deletes that were acknowledged, which a [`Ledger`] keeps.
+//!
+//! The tests take their commands and options from the page. They also name the words of each step
+//! that they carry out in Rust, so they fail if a step is removed or moved.
+//!
+//! The tests with clusters are ignored by default, and run weekly: `.ci/run recovery`.
+//!
+//! [`Ledger`]: ledger::Ledger
+
+mod backups;
+mod clocks;
+mod damage;
+mod ledger;
+mod operator;
+mod page;
+mod raft;
+mod saving;

@@ -1,0 +1,304 @@
+//! Plays the reader of the recovery page, who types its commands into a shell.
+//!
+//! The page's words in capitals become variables of that shell, and its ports become free ones. The
+//! procedures that others refer to, such as saving a node, are methods here.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use tempfile::TempDir;
+
+use super::ledger::Ledger;
+use super::page::Passage;
+use crate::common::{
+    Node, Output, Server, assert_has, binary, free_port, get, query, run, wait_until,
+    wait_until_ready,
+};
+
+/// The words that the page asks its reader to replace, except for `OPTIONS`.
+const PLACEHOLDERS: [&str; 8] =
+    ["ADDRESS", "BACKUP", "COPY", "DIR", "ID", "NAME", "SAVED", "SCRATCH"];
+
+/// The reader, with a folder for all that the commands create.
+pub struct Operator {
+    folder: TempDir,
+    /// What the reader puts in for the placeholders that do not depend on the node.
+    words: BTreeMap<&'static str, String>,
+    /// The latest `SAVED` of each node, by its port.
+    saved: BTreeMap<u16, String>,
+    /// The number of names that [`Operator::new_name`] has returned.
+    name_count: usize,
+    /// The page's port 9000.
+    trial_port: u16,
+    /// The page's port 9001.
+    collector_port: u16,
+}
+
+impl Operator {
+    pub fn new() -> Operator {
+        let folder = TempDir::new().unwrap();
+        fs::create_dir(folder.path().join("bin")).unwrap();
+        symlink(binary(), folder.path().join("bin/kvstore")).unwrap();
+
+        Operator {
+            folder,
+            words: BTreeMap::new(),
+            saved: BTreeMap::new(),
+            name_count: 0,
+            trial_port: free_port(),
+            collector_port: free_port(),
+        }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Returns a file name that has not been used yet.
+    pub fn new_name(&mut self, kind: &str) -> String {
+        self.name_count += 1;
+        format!("{kind}-{}", self.name_count)
+    }
+
+    /// Makes later commands use `value` for the placeholder `word`.
+    pub fn set_word(&mut self, word: &'static str, value: &str) {
+        self.words.insert(word, value.into());
+    }
+
+    /// Returns the name under which `node` was last saved.
+    pub fn saved_name(&self, node: &Node) -> String {
+        self.saved[&node.port].clone()
+    }
+
+    /// Makes `name` the `SAVED` of `node`.
+    pub fn set_saved_name(&mut self, node: &Node, name: &str) {
+        self.saved.insert(node.port, name.into());
+    }
+
+    /// Returns a shell that runs `script`. `ADDRESS`, `OPTIONS`, `DIR` and `SAVED` are `node`'s.
+    fn shell(&self, node: &Node, script: &str) -> Command {
+        let mut script = script.replace("OPTIONS", "\"$@\"");
+        for word in PLACEHOLDERS {
+            script = script.replace(word, &format!("\"${word}\""));
+        }
+        script = script.replace("9000", "\"$trial_port\"").replace("9001", "\"$collector_port\"");
+
+        // The real `sync` would wait for the files of all other tests too.
+        let mut shell = Command::new("sh");
+        shell.current_dir(&self.folder).arg("-uc").arg(format!("sync() {{ :; }}\n{script}"));
+
+        // A shell's first argument is its own name, which uses up the word `server`.
+        let usual_command = node.command_with(&[]);
+        shell.args(usual_command.get_args());
+
+        let path = format!("{}:{}", self.path("bin").display(), env::var("PATH").unwrap());
+        shell.env_clear().env("PATH", path).envs(&self.words).env("ADDRESS", node.address());
+        shell.env("trial_port", self.trial_port.to_string());
+        shell.env("collector_port", self.collector_port.to_string());
+        if has_directory(node) {
+            shell.env("DIR", node.directory());
+        }
+        if let Some(saved) = self.saved.get(&node.port) {
+            shell.env("SAVED", saved);
+        }
+        shell
+    }
+
+    /// Runs a command of the page for `node`.
+    pub fn run(&self, node: &Node, script: &str) -> Output {
+        run(&mut self.shell(node, script), "")
+    }
+
+    /// Runs a command of the page whose last line starts a server.
+    pub fn start_server(&self, node: &Node, script: &str) -> Server {
+        let (preparation, server) = script.rsplit_once('\n').unwrap_or(("", script));
+        self.run(node, preparation).success();
+
+        let shell = self.shell(node, &format!("exec {server}"));
+        Server::spawn(shell).unwrap_or_else(|log| panic!("{log}"))
+    }
+
+    /// Exports `node` to a new file, as the backup job does, and returns the file's name.
+    pub fn back_up(&mut self, node: &Node) -> String {
+        let name = self.new_name("backup");
+        let script = format!("kvstore export ADDRESS > {name}");
+        wait_until("the export succeeds", || self.run(node, &script).code == Some(0));
+        name
+    }
+
+    /// Follows "Saving nodes", as `step` demands.
+    pub fn save(&mut self, step: &Passage, nodes: &mut [Node]) {
+        step.assert_says("[Save]");
+        let procedure = Passage::section("Saving nodes");
+
+        for node in nodes.iter() {
+            let name = self.new_name("saved");
+            self.set_saved_name(node, &name);
+            if node.is_started() {
+                let export = self.run(node, &procedure.step(1).block());
+                assert!(export.code == Some(0) || has_directory(node), "{export:?}");
+            }
+        }
+
+        procedure.step(2).assert_says("Stop the nodes");
+        for node in nodes.iter_mut().filter(|node| node.is_started()) {
+            node.stop();
+        }
+
+        for node in nodes.iter().filter(|node| has_directory(node)) {
+            self.run(node, &procedure.step(3).block()).success();
+        }
+    }
+
+    /// Follows "Emptying a directory", as `step` demands.
+    pub fn empty(&self, step: &Passage, nodes: &[Node]) {
+        step.assert_says("mpty] ");
+        let command = Passage::section("Emptying a directory").block();
+
+        for node in nodes.iter().filter(|node| has_directory(node)) {
+            self.run(node, &command).success();
+            assert_eq!(fs::read_dir(node.directory()).unwrap().count(), 0);
+        }
+    }
+
+    /// Follows "Checking the result", as `step` demands, but compares every key.
+    #[track_caller]
+    pub fn check(&self, step: &Passage, nodes: &[Node], expected: &Ledger) {
+        step.assert_says("heck] the result");
+        let commands = Passage::section("Checking the result").block();
+
+        // The ledger asks `/readyz` itself, so the machine needs no `curl`.
+        let count_keys = commands.lines().last().unwrap();
+        for node in nodes {
+            expected.wait_until_stored(node);
+            assert_has(self.run(node, count_keys).success(), "db0:keys=");
+        }
+    }
+
+    /// Follows "Trying again", up to the point where the nodes have their first saved directories.
+    pub fn try_again(&mut self, nodes: &mut [Node]) {
+        let section = Passage::section("Trying again");
+        let first_names = self.saved.clone();
+
+        self.save(&Passage::section("Three rules").step(2), nodes);
+        self.empty(&section, nodes);
+
+        self.saved = first_names;
+        for node in nodes.iter() {
+            self.run(node, &section.block()).success();
+        }
+    }
+
+    /// Follows "Testing a backup". Returns the trial server, or `None` if the backup is refused.
+    pub fn test_backup(&self, backup: &str) -> Option<Server> {
+        let blocks = Passage::section_of("src/book/manual/backups.md", "Testing a backup").blocks();
+        let any_node = Node::memory();
+        let trial = self.start_server(&any_node, &blocks[0]);
+
+        let restore = self.run(&any_node, &blocks[1].replace("backup", backup));
+        let has_keys = restore.code == Some(0) && restore.stdout.contains("db0:keys=");
+        has_keys.then_some(trial)
+    }
+
+    /// Follows steps 2 to 5 of "Going back to a backup".
+    pub fn go_back_to(&mut self, backup: &str, nodes: &mut [Node]) {
+        let procedure = Passage::section("Going back to a backup");
+        self.save(&procedure.step(2), nodes);
+        self.empty(&procedure.step(3), nodes);
+
+        rename_cluster(&procedure.step(4), nodes);
+        nodes.iter_mut().for_each(Node::restart);
+        nodes.iter().for_each(|node| wait_until_ready(node));
+
+        self.set_word("BACKUP", backup);
+        let restore = procedure.step(5).block();
+        wait_until("the restore succeeds", || self.run(&nodes[0], &restore).code == Some(0));
+    }
+
+    /// Follows step 1 of "Rescuing keys" with the saved directory of `node`.
+    pub fn start_trial_server(&mut self, node: &Node) -> Server {
+        let blocks = Passage::section("Rescuing keys").step(1).blocks();
+        let [copy, eventual_mode, raft_mode] = &blocks[..] else { panic!("{blocks:?}") };
+
+        let scratch = self.new_name("scratch");
+        self.set_word("SCRATCH", &scratch);
+        self.run(node, copy).success();
+
+        let is_raft = node.options.iter().any(|option| option == "--raft");
+        self.start_server(node, if is_raft { raft_mode } else { eventual_mode })
+    }
+
+    /// Follows steps 2 to 5 of "Rescuing keys". `known` stands for what the application knows, and
+    /// decides which keys are listed. The values come only from `trial`.
+    pub fn rescue_keys(&mut self, trial: Server, live: &Node, known: &Ledger) {
+        let procedure = Passage::section("Rescuing keys");
+        wait_until_ready(&trial);
+        wait_until_ready(live);
+
+        procedure.step(2).assert_says("[back up]");
+        self.back_up(live);
+
+        // `grep` fails if it lists no key, so its exit code says nothing.
+        self.run(live, &procedure.step(3).block());
+        let mut keys = self.read_lines("rescue.keys");
+
+        let edit = procedure.step(4);
+        edit.assert_says("deleted on purpose since | Take it off the list");
+        keys.retain(|key| known.value(key).is_some());
+
+        let trial_keys = self.read_lines("trial.keys");
+        for key in self.read_lines("live.keys") {
+            let is_in_both = trial_keys.contains(&key);
+            let is_outdated = get(live, &key).as_deref() != known.value(&key);
+            if is_in_both && is_outdated {
+                edit.assert_says("compare with `GET` | Add it to the list");
+                keys.push(key);
+            } else if is_outdated {
+                query(live, &format!("{} {key}", edit.code("DEL")));
+            }
+        }
+
+        let list: String = keys.iter().map(|key| format!("{key}\n")).collect();
+        fs::write(self.path("rescue.keys"), list).unwrap();
+        let copy = procedure.step(5).block();
+        wait_until("all are copied", || !self.run(live, &copy).success().contains("not copied"));
+    }
+
+    fn read_lines(&self, name: &str) -> Vec<String> {
+        let text = fs::read_to_string(self.path(name)).unwrap();
+        text.lines().map(String::from).collect()
+    }
+}
+
+/// Gives the nodes a new cluster name, as `step` demands.
+pub fn rename_cluster(step: &Passage, nodes: &mut [Node]) {
+    step.assert_says("new `--cluster` name");
+
+    for node in nodes {
+        node.options.retain(|option| !option.starts_with("--cluster"));
+        node.options.push("--cluster=recovered".into());
+    }
+}
+
+/// Changes one byte of `text` in the file that has it. `path` is that file, or its directory.
+pub fn corrupt(path: &Path, text: &str) {
+    let file = if path.is_dir() { find_first_log(path) } else { path.to_path_buf() };
+
+    let mut bytes = fs::read(&file).unwrap();
+    let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+    bytes[offset.expect("the file has the text")] ^= 1;
+    fs::write(file, bytes).unwrap();
+}
+
+fn find_first_log(directory: &Path) -> PathBuf {
+    let names = ["0000000001.log", "0000000001.raftlog"];
+    let mut paths = names.into_iter().map(|name| directory.join(name));
+    paths.find(|path| path.exists()).expect("the directory has its first log")
+}
+
+fn has_directory(node: &Node) -> bool {
+    node.command_with(&[]).get_args().any(|argument| argument == "--data-dir")
+}

@@ -1,0 +1,143 @@
+//! A Raft cluster has lost its majority, or has become two clusters.
+
+use std::slice;
+
+use super::ledger::Ledger;
+use super::operator::{Operator, corrupt};
+use super::page::Passage;
+use crate::common::{
+    FAST_ELECTIONS, Node, RaftCluster, get, run, wait_for_peers, wait_until_ready,
+};
+
+/// Where a Raft log ends. The greater of two is the more up to date, because `term` comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LogEnd {
+    term: u64,
+    entry: u64,
+}
+
+impl LogEnd {
+    /// Parses `its log ends with entry 7 of term 2`.
+    fn parse(report: &str) -> LogEnd {
+        let (_, rest) = report.split_once("its log ends with entry ").expect("the end of the log");
+        let words: Vec<&str> = rest.split([' ', ',', '\n']).collect();
+        LogEnd { term: words[3].parse().unwrap(), entry: words[0].parse().unwrap() }
+    }
+}
+
+/// Starts three voters that each have all three as their seeds, as in the manual's recipe.
+pub fn start_raft_nodes() -> [Node; 3] {
+    let cluster = RaftCluster::start_together(3, &[FAST_ELECTIONS]);
+    cluster.nodes.try_into().ok().expect("there are three nodes")
+}
+
+/// Follows steps 2 to 5 of "Losing a majority", and starts the chosen node. Moves that node to the
+/// front of `survivors`.
+pub fn force_best_survivor(operator: &mut Operator, survivors: &mut [Node]) {
+    let procedure = Passage::section("Losing a majority");
+
+    let mut reports = Vec::new();
+    for (index, node) in survivors.iter().enumerate() {
+        let mut report = operator.run(node, &procedure.step(2).block());
+        let is_damaged = report.code != Some(0);
+        if is_damaged {
+            let scratch = operator.new_name("scratch");
+            operator.set_word("SCRATCH", &scratch);
+            report = operator.run(node, &procedure.step(3).block());
+        }
+        reports.push((LogEnd::parse(&report.success()), index, is_damaged));
+    }
+
+    procedure.step(4).assert_says("highest term, and among equals, the one with the highest entry");
+    let (_, best, is_damaged) = reports.into_iter().max().unwrap();
+    survivors.swap(0, best);
+
+    let mut convert = procedure.step(5).block();
+    if is_damaged {
+        convert = format!("{convert} {}", procedure.step(5).code("--"));
+    }
+    operator.run(&survivors[0], &convert).success();
+
+    survivors[0].restart();
+    wait_until_ready(&survivors[0]);
+}
+
+/// Follows step 7 of "Losing a majority".
+pub fn rejoin(operator: &Operator, other_survivors: &mut [Node]) {
+    operator.empty(&Passage::section("Losing a majority").step(7), other_survivors);
+    other_survivors.iter_mut().for_each(Node::restart);
+}
+
+/// Of two survivors, one is outdated, and the other has one bad byte. The operator first converts
+/// the outdated one, notices the loss, and tries again.
+#[test]
+#[ignore = "restarts a cluster twice"]
+fn a_lost_majority_is_recovered_from_a_damaged_survivor_after_a_wrong_choice() {
+    let procedure = Passage::section("Losing a majority");
+    let mut operator = Operator::new();
+    let mut ledger = Ledger::default();
+    let [mut outdated, mut damaged, mut lost] = start_raft_nodes();
+    ledger.write_batch(&damaged, "first");
+    ledger.wait_until_stored(&outdated);
+    outdated.stop();
+    ledger.write_batch(&damaged, "second");
+    lost.wipe();
+    damaged.stop();
+    corrupt(&damaged.directory(), "value 5 of first");
+    outdated.restart();
+
+    let mut survivors = [outdated, damaged];
+    operator.save(&procedure.step(1), &mut survivors);
+    force_best_survivor(&mut operator, &mut survivors[..1]);
+    assert_eq!(get(&survivors[0], "second-0"), None);
+
+    procedure.step(5).assert_says("[Trying again]");
+    operator.try_again(&mut survivors);
+    force_best_survivor(&mut operator, &mut survivors);
+
+    // Only the outdated survivor still has the damaged entry.
+    procedure.step(6).assert_says("Follow [Rescuing keys]");
+    assert_eq!(get(&survivors[0], "first-5"), None);
+    let trial = operator.start_trial_server(&survivors[1]);
+    operator.rescue_keys(trial, &survivors[0], &ledger);
+
+    rejoin(&operator, &mut survivors[1..]);
+    lost.restart();
+    operator.check(&procedure.step(6), &survivors, &ledger);
+    ledger.wait_until_stored(&lost);
+}
+
+/// A node that was given up for lost returns. It has outdated values, a deleted key, and one write
+/// that the new cluster lacks. It crashes before it can be exported.
+#[test]
+#[ignore = "restarts a cluster twice"]
+fn two_clusters_become_one_although_the_other_cannot_be_exported() {
+    let procedure = Passage::section("Two clusters");
+    let mut operator = Operator::new();
+    let mut ledger = Ledger::default();
+    let [mut kept, mut returning, mut lost] = start_raft_nodes();
+    ledger.write_batch(&kept, "first");
+    ledger.wait_until_stored(&kept);
+    kept.stop();
+    ledger.set(&returning, "order", "paid");
+    returning.kill();
+    lost.wipe();
+
+    run(&mut kept.command_with(&["--force-new-cluster"]), "").success();
+    kept.restart();
+    ledger.write_batch(&kept, "second");
+    returning.restart();
+    wait_for_peers(&returning, "'Two clusters' in the manual");
+    returning.kill();
+
+    operator.save(&procedure.step(2), slice::from_mut(&mut returning));
+    operator.empty(&procedure.step(3), slice::from_ref(&returning));
+    returning.restart();
+    wait_until_ready(&returning);
+
+    procedure.step(4).assert_says("Follow [Rescuing keys]");
+    let trial = operator.start_trial_server(&returning);
+    operator.rescue_keys(trial, &kept, &ledger);
+
+    operator.check(&procedure.step(5), &[kept, returning], &ledger);
+}
