@@ -154,8 +154,7 @@ impl Client {
     /// its next lease.
     ///
     /// After [`Error::OutcomeUnknown`], a retry may return `false` because the first attempt has
-    /// taken the lock. "Retrying after an error" in `src/book/manual/clients.md` has a command that
-    /// recognizes this case.
+    /// taken the lock. `src/book/manual/retries.md` has a script that recognizes this case.
     pub fn put_if_absent_with_ttl(
         &mut self,
         key: impl AsRef<[u8]>,

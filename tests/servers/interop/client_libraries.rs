@@ -129,7 +129,7 @@ fn redis_py_extends_a_lock_on_a_full_node() {
 }
 
 /// Some libraries resend a write when its reply is lost. It may then be applied twice, with another
-/// client's write in between. `src/book/manual/clients.md` explains how to turn that off.
+/// client's write in between. `src/book/manual/retries.md` explains how to turn that off.
 #[test]
 #[ignore = "drives a program that a base system lacks"]
 fn a_write_without_a_reply_is_not_retried_with_the_documented_settings() {

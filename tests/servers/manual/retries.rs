@@ -1,4 +1,4 @@
-//! Runs the recipes of "Retrying after an error", taken from `src/book/manual/clients.md`.
+//! Runs the recipes of "Retrying after an error", taken from `src/book/manual/retries.md`.
 //!
 //! A client that gets no reply cannot tell a late request from a lost reply, so a recipe must be
 //! right under either [`Fault`]. The test plays the network: it holds back the first attempt, or
@@ -16,7 +16,7 @@ use crate::common::{
     start_and_connect, start_in_memory,
 };
 
-const CLIENTS_PAGE: &str = "src/book/manual/clients.md";
+const RETRIES_PAGE: &str = "src/book/manual/retries.md";
 const HTTP_PAGE: &str = "src/book/manual/http.md";
 
 /// Why a client's first attempt has got no reply.
@@ -110,9 +110,9 @@ fn find_block(page: &str, language: &str, part: &str) -> String {
 /// Returns the page's `EVAL` for `key`, with the script that contains `script_part`.
 fn eval_request(key: &str, script_part: &str, id: &str) -> String {
     // In a transcript, single quotes enclose an argument. To Lua, both kinds of quote are the same.
-    let script = find_block(CLIENTS_PAGE, "lua", script_part).replace('\'', "\"");
+    let script = find_block(RETRIES_PAGE, "lua", script_part).replace('\'', "\"");
 
-    let command = find_block(CLIENTS_PAGE, "text", key);
+    let command = find_block(RETRIES_PAGE, "text", key);
     command.replace("ID", id).replace("SCRIPT", &format!("'{script}'"))
 }
 
@@ -125,11 +125,11 @@ fn write_request(id: &str) -> String {
 }
 
 fn lock_request(value: &str) -> String {
-    find_block(CLIENTS_PAGE, "text", "SET lock").replace("VALUE", value)
+    find_block(RETRIES_PAGE, "text", "SET lock").replace("VALUE", value)
 }
 
 fn release_request(value: &str) -> String {
-    find_block(CLIENTS_PAGE, "text", "DEL").replace("VALUE", value)
+    find_block(RETRIES_PAGE, "text", "DEL").replace("VALUE", value)
 }
 
 /// Sets `count` to 1, and returns the page's request that changes this version of it to 2.
@@ -138,7 +138,7 @@ fn prepare_conditional_put(node: &Server) -> String {
     let response = http::get(node, "/keys/count");
     let etag = response.header("ETag").expect("a value has an ETag");
 
-    find_block(CLIENTS_PAGE, "http", "PUT").replace("ETAG", etag).replace('\n', "\r\n")
+    find_block(RETRIES_PAGE, "http", "PUT").replace("ETAG", etag).replace('\n', "\r\n")
 }
 
 #[test]
