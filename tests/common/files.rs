@@ -21,6 +21,14 @@ pub fn code_blocks(page: &str, language: &str) -> Vec<String> {
     blocks
 }
 
+/// Returns the only code block of `page` that is in `language` and contains `part`.
+pub fn find_block(page: &str, language: &str, part: &str) -> String {
+    let mut blocks = code_blocks(page, language);
+    blocks.retain(|block| block.contains(part));
+    assert_eq!(blocks.len(), 1, "{page} must have one {language} block with {part}");
+    blocks[0].trim_end().to_string()
+}
+
 /// Creates a temporary file with these contents. The file is deleted when the handle is dropped.
 pub fn temp_file_with(contents: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().expect("create a temporary file");

@@ -50,6 +50,7 @@ mod raft;
 mod redis;
 pub mod released;
 mod requirements;
+pub mod retry_recipes;
 mod seeds;
 mod server;
 mod skip;

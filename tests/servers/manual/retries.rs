@@ -11,12 +11,14 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use crate::common::retry_recipes::{
+    RETRIES_PAGE, increment_request, lock_request, release_request, write_request,
+};
 use crate::common::{
-    RaftCluster, RawConnection, Server, assert_has, code_blocks, have, http, listen, require, run,
+    RaftCluster, RawConnection, Server, assert_has, find_block, have, http, listen, require, run,
     start_and_connect, start_in_memory,
 };
 
-const RETRIES_PAGE: &str = "src/book/manual/retries.md";
 const HTTP_PAGE: &str = "src/book/manual/http.md";
 
 /// Why a client's first attempt has got no reply.
@@ -99,39 +101,6 @@ fn send(node: &Server, request: &str) -> String {
     connection.query(request)
 }
 
-/// Returns the only code block of `page` that is in `language` and contains `part`.
-fn find_block(page: &str, language: &str, part: &str) -> String {
-    let mut blocks = code_blocks(page, language);
-    blocks.retain(|block| block.contains(part));
-    assert_eq!(blocks.len(), 1, "{page} must have one {language} block with {part}");
-    blocks[0].trim_end().to_string()
-}
-
-/// Returns the page's `EVAL` for `key`, with the script that contains `script_part`.
-fn eval_request(key: &str, script_part: &str, id: &str) -> String {
-    // In a transcript, single quotes enclose an argument. To Lua, both kinds of quote are the same.
-    let script = find_block(RETRIES_PAGE, "lua", script_part).replace('\'', "\"");
-
-    let command = find_block(RETRIES_PAGE, "text", key);
-    command.replace("ID", id).replace("SCRIPT", &format!("'{script}'"))
-}
-
-fn increment_request(id: &str) -> String {
-    eval_request("visits", "INCR", id)
-}
-
-fn write_request(id: &str) -> String {
-    eval_request("colour", "ARGV", id)
-}
-
-fn lock_request(value: &str) -> String {
-    find_block(RETRIES_PAGE, "text", "SET lock").replace("VALUE", value)
-}
-
-fn release_request(value: &str) -> String {
-    find_block(RETRIES_PAGE, "text", "DEL").replace("VALUE", value)
-}
-
 /// Sets `count` to 1, and returns the page's request that changes this version of it to 2.
 fn prepare_conditional_put(node: &Server) -> String {
     node.connect().set("count", "1");
@@ -176,17 +145,27 @@ fn a_write_with_a_request_id_does_not_overwrite_a_newer_value() {
     });
 }
 
+/// An error does not undo a script's earlier writes, so an id that was stored first would remain.
+#[test]
+fn a_write_that_fails_in_its_script_does_not_use_up_its_id() {
+    let (_server, mut connection) = start_and_connect(&[]);
+    let request = write_request("ann-1");
+    let without_value = request.strip_suffix(" red").expect("the value comes last");
+
+    assert_has(connection.query(without_value), "-ERR");
+
+    assert_eq!(connection.query(&request), ":1");
+    connection.expect_value("colour", "red");
+}
+
 #[test]
 fn a_client_that_retries_learns_that_it_holds_the_lock() {
     for_each_scenario(|scenario| {
         let reply = scenario.repeat(&lock_request("ann-1"), &lock_request("bob-1"));
-        match scenario.fault {
-            Fault::LateRequest => assert_eq!(reply, "nil"),
-            Fault::LostReply => assert_eq!(reply, "'ann-1'"),
-        }
+        assert_eq!(reply, "'ann-1'");
         assert_eq!(send(scenario.other_node, &lock_request("bob-2")), "'ann-1'");
 
-        // Naive: without `GET`, the retry is refused although Ann holds the lock.
+        // Naive: a plain `SET … NX` refuses the retry, although Ann holds the lock.
         if scenario.fault == Fault::LostReply {
             assert_eq!(scenario.repeat("SET naive ann-1 NX", "SET naive bob-1 NX"), "nil");
             scenario.check("GET naive -> 'ann-1'");
