@@ -79,7 +79,7 @@ fn copy_directory(operator: &mut Operator, node: &Node) -> String {
     name
 }
 
-/// Follows steps 1 and 2 of "Restoring a whole cluster". Nodes beyond the end of `copies` have none.
+/// Follows steps 1 and 2 of "Restoring a whole cluster". The last nodes may have no copy.
 fn put_copies_back(operator: &mut Operator, nodes: &mut [Node], copies: &[String]) {
     let procedure = Passage::section("Restoring a whole cluster");
     operator.save(&procedure.step(1), nodes);

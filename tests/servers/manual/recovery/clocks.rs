@@ -44,7 +44,7 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
     wait_for_peer_state(&current, crashed_collector.port, "live");
     drop(crashed_collector);
 
-    procedure.step(4).assert_says("If it fails earlier, go back to step 2");
+    procedure.step(4).assert_says("If the collector has crashed, go back to step 2");
     let collector = operator.start_server(&current, &procedure.step(2).block());
     let live_row = format!("id={} state=live", collector.connect().info("node_id"));
     for node in [&current, &outdated, &healthy] {
@@ -54,10 +54,12 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
 
     operator.set_word("BACKUP", "merged");
     wait_until("it exports", || operator.run(&current, &procedure.step(4).block()).code == Some(0));
-    drop(collector);
 
     procedure.step(5).assert_says("[Going back to a backup]");
     assert!(operator.test_backup("merged").is_some());
+    procedure.step(5).assert_says("you may also stop an in-memory node");
+    healthy.stop();
+    drop(collector);
     healthy.seeds = vec![current.address()];
     let mut nodes = [current, outdated, healthy];
     operator.go_back_to("merged", &mut nodes);

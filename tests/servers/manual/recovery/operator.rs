@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::ledger::Ledger;
 use super::page::Passage;
 use crate::common::{
-    Node, Output, Server, assert_has, binary, free_port, get, query, run, wait_until,
+    Node, Output, Server, assert_has, binary, free_port, get, run, wait_for_reply, wait_until,
     wait_until_ready,
 };
 
@@ -241,23 +241,21 @@ impl Operator {
         procedure.step(2).assert_says("[back up]");
         self.back_up(live);
 
-        // `grep` fails if it lists no key, so its exit code says nothing.
-        self.run(live, &procedure.step(3).block());
-        let mut keys = self.read_lines("rescue.keys");
+        let compare = procedure.step(3).block();
+        wait_until("no error is printed", || self.run(live, &compare).stderr.is_empty());
 
-        let edit = procedure.step(4);
-        edit.assert_says("deleted on purpose since | Take it off the list");
+        let decision = procedure.step(4);
+        let mut keys = self.read_lines(&decision.code("rescue"));
         keys.retain(|key| known.value(key).is_some());
-
-        let trial_keys = self.read_lines("trial.keys");
-        for key in self.read_lines("live.keys") {
-            let is_in_both = trial_keys.contains(&key);
-            let is_outdated = get(live, &key).as_deref() != known.value(&key);
-            if is_in_both && is_outdated {
-                edit.assert_says("compare with `GET` | Add it to the list");
+        for key in self.read_lines(&decision.code("changed")) {
+            if get(&trial, &key).as_deref() == known.value(&key) {
                 keys.push(key);
-            } else if is_outdated {
-                query(live, &format!("{} {key}", edit.code("DEL")));
+            }
+        }
+        for key in self.read_lines(&decision.code("extra")) {
+            if known.value(&key).is_none() {
+                let delete = format!("{} {key}", decision.code("DEL"));
+                wait_for_reply(live, &delete, 0);
             }
         }
 
