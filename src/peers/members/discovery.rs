@@ -128,7 +128,8 @@ impl MemberList {
         }
 
         // Another node has taken over the member's address. A durable member may still return
-        // elsewhere, but the process of an in-memory member must have ended.
+        // elsewhere. An in-memory member has most likely ended, and its id with it. If it has only
+        // lost its address, it becomes a member again with its next handshake.
         member.is_replaced = true;
         if !member.is_durable {
             self.remove_member(link_id);

@@ -3,7 +3,7 @@
 //!
 //! | file | messages |
 //! |---|---|
-//! | [`hello`] | `PEER HELLO`, which opens every connection |
+//! | [`hello`] | `PEER HELLO`, which opens each connection of a link |
 //! | [`requests`] | the requests that follow, and their replies |
 //! | [`raft_messages`] | the messages of Raft, which some of those requests carry |
 
