@@ -147,7 +147,7 @@ fn replicate(cluster: &mut Cluster, leader: NodeId, peer: NodeId) -> Verdict {
 }
 
 /// Puts a node's next request on the network, if it has one, and returns its description.
-fn send(cluster: &mut Cluster, from: NodeId, to: NodeId) -> Verdict<Option<String>> {
+pub fn send(cluster: &mut Cluster, from: NodeId, to: NodeId) -> Verdict<Option<String>> {
     let id = cluster.history.len();
     cluster.step(Event::Send { id, from, to })?;
     let Some(message) = cluster.network.get_mut(&id) else {
