@@ -37,7 +37,7 @@ const KEEPS_WORKING: Promise = Promise::OfTask(
     "The other requests must keep working on every node, even while its peers are down or silent.",
 );
 const CATCHES_UP: Promise = Promise::OfTask(
-    "`GET` and `COUNT` may be stale, but without faults they must catch up within 20 seconds.",
+    "`GET` and `COUNT` may be stale, but without faults they must catch up.",
 );
 
 const NODES: [NodeNumber; 3] = [1, 2, 3];
