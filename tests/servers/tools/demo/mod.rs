@@ -25,11 +25,12 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use self::running_demo::{INCREMENTS_AWAITED, RunningDemo};
 use crate::common::{
-    RawConnection, Server, assert_has, binary, command_from, have_network_namespace, http, kvstore,
-    require, run, run_client, signal, temp_file_with, wait_until,
+    RawConnection, Server, assert_has, binary, command_from, free_ports, have_network_namespace,
+    http, kvstore, require, run, run_client, signal, temp_file_with, wait_until,
 };
 
 /// A check that always reported zero losses would look just like a cluster that loses nothing.
@@ -96,6 +97,57 @@ fn with_a_port_that_is_in_use_the_demo_says_how_to_choose_another() {
     let output = run(&mut kvstore(format!("server {} --demo", server.port)), "");
 
     output.expect(1, "", &format!("…port {} is in use…'server 9000 --demo'…", server.port));
+}
+
+/// A shell may have the variables of a real cluster. If the demo's nodes joined that cluster, it
+/// could lose its majority when the demo deletes their data. Both modes read the variables in the
+/// same way, and eventual mode starts sooner.
+#[test]
+fn the_demo_ignores_the_cluster_and_the_seeds_of_the_environment() {
+    let real_node = Server::start(&["--cluster", "shop"]);
+    let seed = format!("localhost:{}", real_node.port);
+    let variables = [("KVSTORE_CLUSTER", "shop"), ("KVSTORE_PEER", &seed)];
+
+    let demo = RunningDemo::start_with_variables("--eventual", &variables);
+
+    let peers = run_client(demo.ports[0], "PEERS").success();
+    assert_eq!(peers.matches("address=").count(), 2, "{peers}");
+    assert_has(run_client(demo.ports[0], "INFO").success(), "cluster:demo");
+}
+
+#[test]
+fn the_demo_joins_a_cluster_that_its_command_line_names() {
+    let other_node = Server::start(&["--cluster", "lab"]);
+    let options = format!("--eventual --cluster lab --peer localhost:{}", other_node.port);
+
+    let demo = RunningDemo::start(&options);
+
+    wait_until("the demo's nodes have joined", || {
+        let peers = run_client(other_node.port, "PEERS").success();
+        peers.matches("address=").count() == demo.ports.len()
+    });
+}
+
+/// The demo hides the output of its nodes, so the supervisor has to warn. Port 0 then ends it.
+#[test]
+fn the_demo_warns_of_an_unknown_variable() {
+    let output = run(kvstore("server 0 --demo").env("KVSTORE_DATADIR", "data"), "");
+
+    output.expect(2, "", "…unknown environment variable KVSTORE_DATADIR…cannot be 0\n");
+}
+
+/// The supervisor always sets `KVSTORE_PORT` for its nodes, so listing it would mislead the user.
+#[test]
+fn the_error_of_a_node_does_not_list_the_variable_of_the_port() {
+    let temp_dir = TempDir::new().unwrap();
+    let mut command = kvstore("server --demo");
+    command.env("TMPDIR", temp_dir.path());
+    command.env("KVSTORE_PASSWORD_FILE", "/nonexistent");
+    command.env("KVSTORE_PORT", free_ports(3).to_string());
+
+    let output = run(&mut command, "");
+
+    output.expect(1, "…", "…(the environment sets KVSTORE_PASSWORD_FILE)\n…");
 }
 
 /// The trace shows keys and values, and recording it costs time.

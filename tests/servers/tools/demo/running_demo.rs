@@ -31,15 +31,20 @@ pub struct RunningDemo {
 
 impl RunningDemo {
     pub fn start(options: &str) -> RunningDemo {
+        RunningDemo::start_with_variables(options, &[])
+    }
+
+    pub fn start_with_variables(options: &str, variables: &[(&str, &str)]) -> RunningDemo {
         let first_port = free_ports(3);
         let Ok(preferred_port) = TcpListener::bind(("127.0.0.1", first_port + PAGE_PORT_OFFSET))
         else {
-            return RunningDemo::start(options);
+            return RunningDemo::start_with_variables(options, variables);
         };
 
         let temp_dir = TempDir::new().unwrap();
         let mut command = kvstore(format!("server {first_port} --demo {options}"));
         command.env("TMPDIR", temp_dir.path()).env("TMP", temp_dir.path()).env_remove("RUST_LOG");
+        command.envs(variables.iter().copied());
         kvstore::platform::isolate_from_terminal_signals(&mut command);
         let mut supervisor = ChildGuard(spawn(&mut command));
 
