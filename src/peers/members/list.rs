@@ -21,7 +21,7 @@
 //!   send its data here, so tombstones must be kept for it.
 //! - A member with a data directory stays until it is banned, because it may return with old data
 //!   at any time. An in-memory member is dropped when another node responds at its address, or
-//!   after `--tombstone-grace` without contact: its data and its id ended with its process.
+//!   after `--tombstone-grace` without contact: its data and its id end with its process.
 //!
 //! # Trust
 //!
