@@ -64,3 +64,6 @@ impl AppendLimit {
         self.estimated_bytes = 0;
     }
 }
+
+#[cfg(test)]
+mod tests;
