@@ -37,7 +37,7 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
     current.restart();
     wait_for_peers(&current, "'Timestamps in the future' in the manual");
 
-    procedure.step(1).assert_says("Start any node that is down, but restart none");
+    procedure.step(1).assert_says("Start any node that is down, but do not stop a running one");
     outdated.restart();
     operator.set_word("NAME", "shop");
     let crashed_collector = operator.start_server(&current, &procedure.step(2).block());

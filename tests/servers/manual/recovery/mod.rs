@@ -2,7 +2,8 @@
 //!
 //! A procedure that is tested only when all goes well can still destroy the last copy of the data.
 //! So each test here breaks a store, follows the steps, and adds a second fault. At the end, the
-//! nodes must have exactly the writes and deletes that were acknowledged, which a [`Ledger`] keeps.
+//! nodes must have exactly the writes and deletes that were acknowledged, up to the failure or to
+//! the restored backup. A [`Ledger`] keeps those.
 //!
 //! The tests take their commands and options from the page. They also name the words of each step
 //! that they carry out in Rust, so they fail if a step is removed or moved.

@@ -90,7 +90,7 @@ impl Operator {
         let mut shell = Command::new("sh");
         shell.current_dir(&self.folder).arg("-uc").arg(format!("sync() {{ :; }}\n{script}"));
 
-        // A shell's first argument is its own name, which uses up the word `server`.
+        // `sh -c` takes the first argument, `server`, for `$0`. So `"$@"` has only the options.
         let usual_command = node.command_with(&[]);
         shell.args(usual_command.get_args());
 
@@ -155,7 +155,7 @@ impl Operator {
 
     /// Follows "Emptying a directory", as `step` demands.
     pub fn empty(&self, step: &Passage, nodes: &[Node]) {
-        step.assert_says("mpty] ");
+        step.assert_says("[empty]");
         let command = Passage::section("Emptying a directory").block();
 
         for node in nodes.iter().filter(|node| has_directory(node)) {
@@ -167,7 +167,7 @@ impl Operator {
     /// Follows "Checking the result", as `step` demands, but compares every key.
     #[track_caller]
     pub fn check(&self, step: &Passage, nodes: &[Node], expected: &Ledger) {
-        step.assert_says("heck] the result");
+        step.assert_says("[check] the result");
         let commands = Passage::section("Checking the result").block();
 
         // The ledger asks `/readyz` itself, so the machine needs no `curl`.
@@ -193,12 +193,13 @@ impl Operator {
     }
 
     /// Follows "Testing a backup". Returns the trial server, or `None` if the backup is refused.
-    pub fn test_backup(&self, backup: &str) -> Option<Server> {
+    pub fn test_backup(&mut self, backup: &str) -> Option<Server> {
         let blocks = Passage::section_of("src/book/manual/backups.md", "Testing a backup").blocks();
         let any_node = Node::memory();
         let trial = self.start_server(&any_node, &blocks[0]);
 
-        let restore = self.run(&any_node, &blocks[1].replace("backup", backup));
+        self.set_word("BACKUP", backup);
+        let restore = self.run(&any_node, &blocks[1]);
         let has_keys = restore.code == Some(0) && restore.stdout.contains("db0:keys=");
         has_keys.then_some(trial)
     }
@@ -232,7 +233,7 @@ impl Operator {
     }
 
     /// Follows steps 2 to 5 of "Rescuing keys". `known` stands for what the application knows, and
-    /// decides which keys are listed. The values come only from `trial`.
+    /// decides which keys are copied or deleted. The values come only from `trial`.
     pub fn rescue_keys(&mut self, trial: Server, live: &Node, known: &Ledger) {
         let procedure = Passage::section("Rescuing keys");
         wait_until_ready(&trial);
@@ -245,14 +246,14 @@ impl Operator {
         wait_until("no error is printed", || self.run(live, &compare).stderr.is_empty());
 
         let decision = procedure.step(4);
-        let mut keys = self.read_lines(&decision.code("rescue"));
+        let mut keys = self.read_lines(&decision.code("rescue.keys"));
         keys.retain(|key| known.value(key).is_some());
-        for key in self.read_lines(&decision.code("changed")) {
+        for key in self.read_lines(&decision.code("changed.keys")) {
             if get(&trial, &key).as_deref() == known.value(&key) {
                 keys.push(key);
             }
         }
-        for key in self.read_lines(&decision.code("extra")) {
+        for key in self.read_lines(&decision.code("extra.keys")) {
             if known.value(&key).is_none() {
                 let delete = format!("{} {key}", decision.code("DEL"));
                 wait_for_reply(live, &delete, 0);

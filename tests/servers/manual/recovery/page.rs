@@ -57,10 +57,10 @@ impl Passage {
         steps
     }
 
-    /// Asserts that the passage has these words, wherever its lines break.
+    /// Asserts that the passage has these words, in any case, and wherever its lines break.
     #[track_caller]
     pub fn assert_says(&self, words: &str) {
-        assert_has(self.0.replace('\n', " "), words);
+        assert_has(self.0.replace('\n', " ").to_lowercase(), &words.to_lowercase());
     }
 
     /// Returns the contents of the passage's shell blocks.
