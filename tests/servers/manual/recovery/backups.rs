@@ -1,6 +1,6 @@
 //! Going back to an export, or to copies of the data directories.
 
-use std::slice;
+use std::{fs, slice};
 
 use super::ledger::Ledger;
 use super::operator::{Operator, corrupt, rename_cluster};
@@ -92,7 +92,8 @@ fn put_copies_back(operator: &mut Operator, nodes: &mut [Node], copies: &[String
     }
 }
 
-/// The first node had been down for a while when the copies were taken.
+/// The first node had been down for a while when the copies were taken. In both newer copies, the
+/// file `node` is damaged.
 #[test]
 #[ignore = "restarts a cluster twice"]
 fn a_raft_cluster_is_restored_from_its_newest_copy() {
@@ -106,6 +107,10 @@ fn a_raft_cluster_is_restored_from_its_newest_copy() {
     nodes[2].stop();
     let copies: Vec<String> =
         nodes.iter().map(|node| copy_directory(&mut operator, node)).collect();
+
+    for copy in &copies[1..] {
+        fs::write(operator.path(copy).join("node"), "").unwrap();
+    }
 
     nodes.iter_mut().for_each(Node::restart);
     ledger.clone().write_batch(&nodes[0], "unwanted");

@@ -52,17 +52,16 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
         wait_until(&live_row, || operator.run(node, &list_peers).success().contains(&live_row));
     }
 
-    operator.set_word("BACKUP", "merged");
-    wait_until("it exports", || operator.run(&current, &procedure.step(4).block()).code == Some(0));
+    let merged = operator.export_to_new_file(&current, &procedure.step(4).block());
 
     procedure.step(5).assert_says("[Going back to a backup]");
-    assert!(operator.test_backup("merged").is_some());
+    assert!(operator.test_backup(&merged).is_some());
     procedure.step(5).assert_says("you may also stop an in-memory node");
     healthy.stop();
     drop(collector);
     healthy.seeds = vec![current.address()];
     let mut nodes = [current, outdated, healthy];
-    operator.go_back_to("merged", &mut nodes);
+    operator.go_back_to(&merged, &mut nodes);
 
     operator.check(&Passage::section("Going back to a backup").step(6), &nodes, &ledger);
     let seconds_left: i64 = query(&nodes[0], "TTL session").parse().unwrap();

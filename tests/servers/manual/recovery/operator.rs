@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use super::ledger::Ledger;
 use super::page::Passage;
 use crate::common::{
-    Node, Output, Server, assert_has, binary, free_port, get, run, wait_for_reply, wait_until,
-    wait_until_ready,
+    Node, Output, Server, assert_has, binary, free_port, get, poll, run, wait_for_reply,
+    wait_until, wait_until_ready,
 };
 
 /// The words that the page asks its reader to replace, except for `OPTIONS`.
@@ -123,10 +123,16 @@ impl Operator {
 
     /// Exports `node` to a new file, as the backup job does, and returns the file's name.
     pub fn back_up(&mut self, node: &Node) -> String {
-        let name = self.new_name("backup");
-        let script = format!("kvstore export ADDRESS > {name}");
-        wait_until("the export succeeds", || self.run(node, &script).code == Some(0));
-        name
+        self.export_to_new_file(node, "kvstore export ADDRESS > BACKUP")
+    }
+
+    /// Repeats `script` until it succeeds, each time with a new `BACKUP`. Returns that file's name.
+    pub fn export_to_new_file(&mut self, node: &Node, script: &str) -> String {
+        poll("the export succeeds", || {
+            let name = self.new_name("backup");
+            self.set_word("BACKUP", &name);
+            (self.run(node, script).code == Some(0)).then_some(name)
+        })
     }
 
     /// Follows "Saving nodes", as `step` demands.
@@ -239,8 +245,7 @@ impl Operator {
         wait_until_ready(&trial);
         wait_until_ready(live);
 
-        procedure.step(2).assert_says("[back up]");
-        self.back_up(live);
+        self.export_to_new_file(live, &procedure.step(2).block());
 
         let compare = procedure.step(3).block();
         wait_until("no error is printed", || self.run(live, &compare).stderr.is_empty());

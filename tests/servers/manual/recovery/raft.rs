@@ -39,21 +39,25 @@ pub fn force_best_survivor(operator: &mut Operator, survivors: &mut [Node]) {
     let mut reports = Vec::new();
     for (index, node) in survivors.iter().enumerate() {
         let mut report = operator.run(node, &procedure.step(2).block());
-        let is_damaged = report.code != Some(0);
-        if is_damaged {
+        let mut damage = None;
+        if report.code != Some(0) {
+            damage = Some(report.stderr);
             let scratch = operator.new_name("scratch");
             operator.set_word("SCRATCH", &scratch);
             report = operator.run(node, &procedure.step(3).block());
         }
-        reports.push((LogEnd::parse(&report.success()), index, is_damaged));
+        reports.push((LogEnd::parse(&report.success()), index, damage));
     }
 
     procedure.step(4).assert_says("highest term, and among equals, the one with the highest entry");
-    let (_, best, is_damaged) = reports.into_iter().max().unwrap();
+    let (_, best, damage) = reports.into_iter().max().unwrap();
     survivors.swap(0, best);
 
     let mut convert = procedure.step(5).block();
-    if is_damaged {
+    if let Some(error) = damage {
+        if error.contains("the file node cannot be used") {
+            operator.run(&survivors[0], &procedure.step(5).code("rm ")).success();
+        }
         convert = format!("{convert} {}", procedure.step(5).code("--"));
     }
     operator.run(&survivors[0], &convert).success();
