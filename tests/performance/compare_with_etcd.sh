@@ -7,6 +7,9 @@
 # Two variables slow down both systems alike: ROUND_TRIP_MS delays the links between the nodes, and FSYNC_MS is added to
 # each fsync. The clients' own connections are not delayed.
 #     ROUND_TRIP_MS=20 FSYNC_MS=5 ./tests/performance/compare_with_etcd.sh write_1,read_1
+#
+# VALUE_BYTES is another size for the values of the write_ rows. The keys that are loaded beforehand keep 64 bytes.
+#     VALUE_BYTES=500000 FSYNC_MS=60 ./tests/performance/compare_with_etcd.sh write_50 3
 set -eu
 round_trip_ms=${ROUND_TRIP_MS:-0} fsync_ms=${FSYNC_MS:-0}
 for delay in "$round_trip_ms" "$fsync_ms"; do
@@ -14,7 +17,15 @@ for delay in "$round_trip_ms" "$fsync_ms"; do
 done
 delay_ms=$((round_trip_ms + fsync_ms))
 
-# Row, command, clients, pipeline, nodes, requests of a round (etcd's lasts two seconds), name in the table.
+small_value_bytes=64
+value_bytes=${VALUE_BYTES:-$small_value_bytes}
+# etcd refuses a request above 1.5 MiB.
+if ! [[ $value_bytes =~ ^[1-9][0-9]{0,6}$ ]] || ((value_bytes > 1500000)); then
+    echo "VALUE_BYTES is a number from 1 to 1500000, not '$value_bytes'" >&2
+    exit 2
+fi
+
+# Row, command, clients, pipeline, nodes, requests of a round (etcd's may end sooner), name in the table.
 rows='
 write_1      set   1  1  leader     5000  writes, 1 client
 write_50     set  50  1  leader    60000  writes, 50 clients
@@ -34,10 +45,26 @@ alone        set  50  1  -        100000  writes, 50 clients, one node alone: wi
 '
 # The server that only replicates has links of its own, which cannot be delayed.
 [ "$delay_ms" = 0 ] || rows=$(grep -v '^limit_' <<<"$rows")
+[ "$value_bytes" = "$small_value_bytes" ] || rows=$'\n'$(grep '^write_' <<<"$rows")
 chosen=${1:-$(awk 'NF { print $1 }' <<<"$rows")} rounds=${2:-5}
 for row in ${chosen//,/ }; do
     grep -q "^$row " <<<"$rows" || { echo "no row is called '$row'; these are:$rows" >&2; exit 2; }
 done
+
+# With small values, etcd's round ends after two seconds. With others, a count must end it: etcd keeps every version of
+# a key, and refuses writes at its quota of 2 GB. So all rounds share 600 MB, and both systems get the same requests.
+etcd_seconds=2 requests_max=1000000000
+if [ "$value_bytes" != "$small_value_bytes" ]; then
+    etcd_seconds=60 requests_max=$((600000000 / (value_bytes + 100) / rounds / $(wc -w <<<"${chosen//,/ }")))
+fi
+for row in ${chosen//,/ }; do
+    read -r _ _ clients pipeline _ < <(grep "^$row " <<<"$rows")
+    if [ "$row" != fail_over ] && ((requests_max < 2 * clients * pipeline)); then
+        echo "$requests_max requests a round are too few for $row: choose fewer rows or rounds, or smaller values" >&2
+        exit 2
+    fi
+done
+
 here=$(CDPATH='' cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.." && pwd)
 for tool in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler redis-cli:redis-tools redis-benchmark:redis-tools; do
     command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing (Debian: apt install ${tool#*:})" >&2; exit 1; }
@@ -105,7 +132,7 @@ leader_of_etcd() {
 load_kvstore() {
     local port count=$(($# - 4)) running=()
     for port in "${@:5}"; do
-        redis-benchmark -p "$port" -t "$1" -c $(($2 / count)) -P "$3" -n $(($4 / count)) -r 100000 -d 64 --csv \
+        redis-benchmark -p "$port" -t "$1" -c $(($2 / count)) -P "$3" -n $(($4 / count)) -r 100000 -d "$value_bytes" --csv \
             >"$work/csv.$port" 2>/dev/null &
         running+=($!)
     done
@@ -113,7 +140,7 @@ load_kvstore() {
     for port in "${@:5}"; do tail -n 1 "$work/csv.$port"; done | tr -d '"' | sort -t, -k2n |
         awk -F, -v count="$count" 'NR == 1 { print $2 * count, $5 }'
 }
-load_etcd() { "$etcd_load" "$1" "$2" 2 "${@:5}"; }
+load_etcd() { "$etcd_load" "$1" "$2" "$etcd_seconds" "$4" "$value_bytes" "${@:5}"; }
 
 # round FIGURES SYSTEM COMMAND …: adds a round to the figures, with the share of all processors that the load generator
 # took, in percent.
@@ -157,8 +184,8 @@ for port in 22002 22003; do start_kvstore "$port" --raft --advertise "$(link_to 
 for port in $etcd_nodes; do start_etcd "$port"; done
 for port in $kvstore_nodes; do wait_for_kvstore "$port"; done
 for port in $etcd_nodes; do wait_for_etcd "$port"; done
-load_kvstore set 50 200 500000 22001 >/dev/null
-"$etcd_load" set 500 10 "$(leader_of_etcd)" >/dev/null
+value_bytes=$small_value_bytes load_kvstore set 50 200 500000 22001 >/dev/null
+"$etcd_load" set 500 10 500000 "$small_value_bytes" "$(leader_of_etcd)" >/dev/null
 
 echo '| three nodes of each; requests a second | kvstore | etcd | ratio | p50, ms | load generators |'
 echo '|---|---|---|---|---|---|'
@@ -169,6 +196,7 @@ for row in ${chosen//,/ }; do
         fitting=$((clients * pipeline * (2000 / delay_ms + 1)))
         requests=$((fitting < requests ? fitting : requests))
     fi
+    requests=$((requests_max < requests ? requests_max : requests))
     case $row in
     fail_over)
         for death in $(seq "$requests"); do

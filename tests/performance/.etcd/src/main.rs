@@ -2,10 +2,13 @@
 //! after the death of a leader. All nodes are on this machine, and known by their ports.
 //!
 //! ```text
-//! etcd-load set|get CLIENTS SECONDS PORT…     prints requests a second, and p50 in milliseconds
+//! etcd-load set|get CLIENTS SECONDS REQUESTS VALUE_BYTES PORT…
+//!                                             prints requests a second, and p50 in milliseconds
 //! etcd-load fail-over etcd|kvstore PID PORT…  prints the milliseconds from `kill -9` to a write
 //! etcd-load link ADDRESS PORT MILLISECONDS    links ADDRESS to PORT, with this round-trip time
 //! ```
+//!
+//! A load ends after SECONDS or after REQUESTS, whichever comes first.
 //!
 //! The clients of a node share one connection, which is etcd's best: with a connection for each of
 //! 50 clients it does less than half as much.
@@ -28,9 +31,8 @@ use tokio::task::JoinSet;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// As with `redis-benchmark -r 100000 -d 64`.
+/// As with `redis-benchmark -r 100000`.
 const KEYS: u64 = 100_000;
-const VALUE: [u8; 64] = [b'x'; 64];
 
 /// From one key to the next. It shares no factor with their number, so each has its turn, in an
 /// order that looks random.
@@ -38,6 +40,16 @@ const KEY_STEP: u64 = 61_803;
 
 /// Pause between two attempts to write while there is no leader.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
+
+/// What the clients send, and when they stop.
+#[derive(Clone, Copy)]
+struct Workload {
+    is_set: bool,
+    value_bytes: usize,
+    end: Instant,
+    /// For all clients together.
+    requests_max: u64,
+}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
@@ -48,9 +60,14 @@ async fn main() -> Result<()> {
             let round_trip_time = Duration::from_millis(round_trip_ms.parse()?);
             serve_link(address, &DelayedLink::new(port.parse()?, round_trip_time))
         }
-        [command @ ("set" | "get"), clients, seconds, ports @ ..] => {
-            let end = Instant::now() + Duration::from_secs(seconds.parse()?);
-            load(*command == "set", clients.parse()?, end, ports).await
+        [command @ ("set" | "get"), clients, seconds, requests, value_bytes, ports @ ..] => {
+            let workload = Workload {
+                is_set: *command == "set",
+                value_bytes: value_bytes.parse()?,
+                end: Instant::now() + Duration::from_secs(seconds.parse()?),
+                requests_max: requests.parse()?,
+            };
+            load(workload, clients.parse()?, ports).await
         }
         _ => Err("the head of tests/performance/.etcd/src/main.rs says how to use this".into()),
     }
@@ -71,7 +88,7 @@ async fn connect(port: &str) -> Result<KvClient> {
     Ok(Client::connect([format!("http://127.0.0.1:{port}")], None).await?.kv_client())
 }
 
-async fn load(is_set: bool, clients: usize, end: Instant, ports: &[&str]) -> Result<()> {
+async fn load(workload: Workload, clients: usize, ports: &[&str]) -> Result<()> {
     let mut nodes = Vec::new();
     for port in ports {
         nodes.push(connect(port).await?);
@@ -79,7 +96,7 @@ async fn load(is_set: bool, clients: usize, end: Instant, ports: &[&str]) -> Res
     let start = Instant::now();
     let (mut running, mut latencies) = (JoinSet::new(), Vec::new());
     for client in 0..clients {
-        running.spawn(ask(nodes[client % nodes.len()].clone(), is_set, end));
+        running.spawn(ask(nodes[client % nodes.len()].clone(), workload));
     }
     while let Some(done) = running.join_next().await {
         latencies.extend(done??);
@@ -91,15 +108,20 @@ async fn load(is_set: bool, clients: usize, end: Instant, ports: &[&str]) -> Res
 }
 
 /// One client: the latencies of its requests until the end.
-async fn ask(mut node: KvClient, is_set: bool, end: Instant) -> Result<Vec<Duration>> {
+async fn ask(mut node: KvClient, workload: Workload) -> Result<Vec<Duration>> {
     /// Requests of all clients.
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let mut latencies = Vec::new();
-    while Instant::now() < end {
-        let key = format!("key:{:012}", COUNT.fetch_add(1, Ordering::Relaxed) * KEY_STEP % KEYS);
+    while Instant::now() < workload.end {
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        if number >= workload.requests_max {
+            break;
+        }
+
+        let key = format!("key:{:012}", number * KEY_STEP % KEYS);
         let start = Instant::now();
-        if is_set {
-            node.put(key, VALUE, None).await?;
+        if workload.is_set {
+            node.put(key, vec![b'x'; workload.value_bytes], None).await?;
         } else {
             node.get(key, None).await?;
         }
