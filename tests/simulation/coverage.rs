@@ -57,7 +57,7 @@ events! {
         SurvivorHadAll, SurvivorLackedWrites, OldNodeCameBack, OtherClusterRefused, OldNodeWiped,
         NewLeaderKilled, PowerLostSilently, PowerLostAfterRequest, TransferDelayed,
         WriteReturnedToItsPlace, ReadSentDuringPause;
-    RAFT_SIZE_LIMITS: AppendFull, ForwardFull, ReadPassedWrite;
+    RAFT_SIZE_LIMITS: AppendFull, GrownAppendFull, ForwardFull, ReadPassedWrite;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;
 }

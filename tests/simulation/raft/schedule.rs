@@ -14,7 +14,8 @@ use crate::coverage::Event;
 /// How many steps a newly founded cluster gets to add its members before the faults begin.
 const FOUNDING_STEPS: u64 = 300;
 
-/// Two values of this size fit into an entry or a message, but three do not.
+/// Two values of this size fit into an entry or a message, but three do not. Only an AppendEntries
+/// can grow beyond that.
 const LARGE_VALUE_BYTES: usize = 400 * 1024;
 
 /// Runs a cluster through random faults, and checks it.
