@@ -42,3 +42,23 @@ tests:
       - eval_time: 10m
         alertname: KvstorePasswordsGuessed
         exp_alerts: [{exp_labels: {instance: a}}]
+  # Refusals and unknown outcomes each show overload. A short burst does not, and a node that is not
+  # ready has an alert of its own.
+  - interval: 15s
+    input_series:
+      - {series: 'kvstore_ready{instance="refusing"}', values: '1x40'}
+      - {series: 'kvstore_raft_refused_total{instance="refusing"}', values: '0+100x40'}
+      - {series: 'kvstore_raft_unknown_total{instance="refusing"}', values: '0x40'}
+      - {series: 'kvstore_ready{instance="in_doubt"}', values: '1x40'}
+      - {series: 'kvstore_raft_refused_total{instance="in_doubt"}', values: '0x40'}
+      - {series: 'kvstore_raft_unknown_total{instance="in_doubt"}', values: '0+100x40'}
+      - {series: 'kvstore_ready{instance="burst"}', values: '1x40'}
+      - {series: 'kvstore_raft_refused_total{instance="burst"}', values: '0x32 100+100x7'}
+      - {series: 'kvstore_raft_unknown_total{instance="burst"}', values: '0x16 100x23'}
+      - {series: 'kvstore_ready{instance="cut_off"}', values: '0x40'}
+      - {series: 'kvstore_raft_refused_total{instance="cut_off"}', values: '0+100x40'}
+      - {series: 'kvstore_raft_unknown_total{instance="cut_off"}', values: '0x40'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvstoreRequestsFailing
+        exp_alerts: [{exp_labels: {instance: refusing}}, {exp_labels: {instance: in_doubt}}]
