@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use kvstore::client::Client;
 
+use crate::common::delayed_nodes::Proxy;
 use crate::common::released::{oldest_release, previous_release};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, assert_ok, assert_within, binary, client, in_threads, poll,
-    put_all, query, replication_number, start_linked, under_load, wait_for_field, wait_for_reply,
-    wait_for_value, wait_until, wait_until_linked,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, assert_ok, assert_within, binary, client, in_threads,
+    poll, put_all, put_keys, query, replication_number, start_linked, under_load, wait_for_field,
+    wait_for_reply, wait_for_value, wait_until, wait_until_linked,
 };
 
 #[test]
@@ -89,6 +90,21 @@ fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
 
     cluster.wait_for_voters(3);
     cluster.wait_until_converged();
+}
+
+/// A follower that is catching up replies quickly, so the leader's requests grow beyond 1 MiB.
+#[test]
+#[ignore = "builds the released version"]
+fn a_follower_of_the_previous_release_takes_large_append_entries() {
+    let Some(old) = previous_release() else { return };
+    check_large_append_entries(old);
+}
+
+#[test]
+#[ignore = "builds the oldest supported release"]
+fn a_follower_of_version_0_5_takes_large_append_entries() {
+    let Some(old) = oldest_release() else { return };
+    check_large_append_entries(old);
 }
 
 /// An operator may skip releases.
@@ -253,6 +269,38 @@ fn start_raft_nodes(programs: [&Path; 3]) -> RaftCluster {
     let nodes = programs
         .map(|program| Node::raft().with(&[FAST_ELECTIONS]).with_program(Command::new(program)));
     RaftCluster::from_nodes(nodes)
+}
+
+/// Has a follower miss many writes of a leader of this version, and checks that it gets them in
+/// large requests, without a broken link or a state transfer.
+fn check_large_append_entries(followers_program: &Path) {
+    const KEYS: usize = 300;
+    const VALUE_BYTES: usize = 100_000;
+
+    // The first node creates the cluster, and the others never campaign.
+    let patient = "--election-timeout=60000";
+    let follower = Node::raft().with_program(Command::new(followers_program));
+    let proxy = Proxy::start(&follower, Duration::ZERO);
+    let follower = follower.with(&[patient, &format!("--advertise={}", proxy.address)]);
+    let leader = Node::raft().with(&["--request-timeout=60"]);
+    let mut cluster = RaftCluster::from_nodes([leader, Node::raft().with(&[patient]), follower]);
+
+    // On a busy machine, all replies of one attempt may be too slow.
+    wait_until("the follower gets a large request", || {
+        cluster.nodes[2].stop();
+        put_keys(&cluster[0], KEYS, VALUE_BYTES);
+        let broken_links = replication_number(&cluster[0], "links_broken");
+
+        cluster.nodes[2].restart();
+        cluster.wait_until_converged();
+
+        assert_eq!(replication_number(&cluster[0], "links_broken"), broken_links);
+        assert_eq!(replication_number(&cluster[2], "raft_states_installed"), 0);
+        proxy.link.longest_request_bytes() > 3 * MIB
+    });
+
+    wait_for_reply(&cluster[2], "DBSIZE", KEYS);
+    wait_for_value(&cluster[2], "key0", Some(&"v".repeat(VALUE_BYTES)));
 }
 
 /// Has several clients of a follower increment one key with a script. Checks that the key counts
