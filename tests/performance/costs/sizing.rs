@@ -3,16 +3,19 @@
 //! Most tests fill a cluster until it refuses writes, and delete a tenth of the keys. Connections
 //! then take turns to rewrite the rest with values of other lengths, which is hard on an allocator.
 //! At the end, no node may ever have had more resident memory than the rule allows. The other
-//! tests check a burst of writes, a restart, and the cache of scripts.
+//! tests check a burst of writes, a restart, the cache of scripts, and Raft's largest messages.
 //!
 //! Without optimization, these tests take minutes, so run them with `--profile checks`. Add
 //! `-- --nocapture` to see the figures.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use kvstore::client::encode_request;
+use kvstore::raft::compaction::RETAINED_LOG_BYTES;
 use kvstore::random::Random;
 
+use crate::common::delayed_nodes::start_behind_proxies;
 use crate::common::disk::sum_file_sizes;
 use crate::common::{
     MIB, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, lock_measurements, peak_resident_bytes,
@@ -25,9 +28,10 @@ const PIPELINE_BYTES: usize = 64 * 1024;
 /// What a request has besides its value, roughly.
 const REQUEST_OVERHEAD_BYTES: usize = 40;
 
-/// The rule's rows for the program and for each key.
+/// The rule's rows for the program, for each key, and for each peer.
 const PROGRAM_BYTES: usize = 32 * MIB;
 const BYTES_PER_KEY: usize = 64;
+const BYTES_PER_PEER: usize = 10 * MIB;
 
 /// The data of one test.
 struct Workload {
@@ -63,6 +67,11 @@ test_cases! {
     a_burst_fits_in_eventual_mode => check_burst_in_eventual_mode();
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
     a_burst_fits_in_raft_mode => check_burst_in_raft_mode();
+
+    #[ignore = "takes long"]
+    the_largest_messages_fit_with_three_nodes => check_largest_messages(3);
+    #[ignore = "takes long"]
+    the_largest_messages_fit_with_five_nodes => check_largest_messages(5);
 
     #[cfg_attr(debug_assertions, ignore = "takes long: add --profile checks")]
     a_restart_fits_after_small_values_have_expired => check_restart(64, Removal::Expiry);
@@ -159,6 +168,64 @@ fn send_burst(node: &Node, request: &str) {
     }
 }
 
+/// Lets a minority of the nodes fall behind and catch up, so that the leader sends them the largest
+/// AppendEntries that it can.
+///
+/// The whole rule has enough slack to hide those messages. So there is only one key and one client,
+/// and the log stays within its ordinary budget. Nothing is allowed for the disk's buffers, or for
+/// large messages to the followers that keep up.
+fn check_largest_messages(node_count: usize) {
+    const MESSAGE_BYTES_MAX: usize = 8 * MIB;
+    const RAFT_LOG_BYTES_MAX: usize = 256 * MIB;
+
+    let _alone = lock_measurements();
+    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+    let mut cluster = RaftCluster::founders(node_count, &[&timeout, "--request-timeout=60"]);
+    let proxies = start_behind_proxies(&mut cluster.nodes, Duration::ZERO);
+
+    let leader = cluster.leader();
+    let followers = (0..node_count).filter(|&node| node != leader);
+    let minority: Vec<usize> = followers.take(node_count / 2).collect();
+    overwrite_one_key(&cluster[leader], RETAINED_LOG_BYTES);
+
+    // On a busy machine, the replies of one attempt may be too slow.
+    wait_until("the messages reach their limit", || {
+        cluster.wait_until_converged();
+        for &node in &minority {
+            cluster[node].set_paused(true);
+        }
+        overwrite_one_key(&cluster[leader], RETAINED_LOG_BYTES * 7 / 8);
+        for &node in &minority {
+            cluster[node].set_paused(false);
+        }
+        cluster.wait_until_converged();
+
+        let nearly_full = MESSAGE_BYTES_MAX * 9 / 10;
+        minority.iter().all(|&node| proxies[node].link.longest_request_bytes() > nearly_full)
+    });
+
+    let keys = 1;
+    let peers = (node_count - 1) * BYTES_PER_PEER;
+    let messages = minority.len() * raft_message_bytes(RAFT_LOG_BYTES_MAX);
+    assert_within_rule(&cluster.nodes, keys, PROGRAM_BYTES + RETAINED_LOG_BYTES + peers + messages);
+}
+
+/// Adds about `total_bytes` to the log, but hardly anything to the store.
+fn overwrite_one_key(leader: &Node, total_bytes: usize) {
+    const VALUE_BYTES: usize = 250_000;
+
+    let request = encode_request(&[b"SET", b"key", &vec![b'v'; VALUE_BYTES]]);
+    let mut connection = leader.connect();
+    for _ in 0..total_bytes / VALUE_BYTES {
+        connection.assert_reply(&request, "+OK\r\n");
+    }
+}
+
+/// What the rule adds for each peer in Raft mode, if its row for the Raft log has `log_bytes`.
+fn raft_message_bytes(log_bytes: usize) -> usize {
+    log_bytes / 8
+}
+
 /// How a key leaves the store. Either way, a restart finds it in the log.
 #[derive(Clone, Copy)]
 enum Removal {
@@ -246,9 +313,10 @@ impl Workload {
         RaftCluster::start_together(2, &[&self.memory_option(), &timeout, "--request-timeout=60"])
     }
 
-    /// The rule's rows for the Raft log and its buffers.
+    /// What the rule allows for the Raft log, and for its copies on the way to the disk and a peer.
     fn raft_log_bytes(&self) -> usize {
-        self.memory_mib.clamp(32, 256) * MIB * 3 / 2
+        let log_bytes = self.memory_mib.clamp(32, 256) * MIB;
+        log_bytes + log_bytes / 2 + raft_message_bytes(log_bytes)
     }
 
     /// The manual's rule. The deleted keys still count as keys, which covers their tombstones.
@@ -258,7 +326,7 @@ impl Workload {
         let open_connections = 20 * 1024 * self.connections;
         // The connections take turns, but each counts as busy for a second after its turn.
         let busy_connections = (MIB / 2 + 4 * self.value_bytes.end) * self.connections;
-        let peer = 10 * MIB;
+        let peer = BYTES_PER_PEER;
 
         PROGRAM_BYTES + data + key_overhead + open_connections + busy_connections + peer + log_bytes
     }
