@@ -25,8 +25,8 @@ const REQUESTS_PER_LOG_BUDGET: usize = 8;
 /// waits behind it can still afford.
 const QUICK_REPLY_MS: u64 = 250;
 
-/// A reply is also quick only if this many fit into the election timeout. Then the next request
-/// takes at most about half of that timeout.
+/// A quick reply must also take less than the election timeout divided by this. Then the next
+/// request takes at most about half of that timeout.
 const QUICK_REPLIES_PER_TIMEOUT: u64 = 4;
 
 /// The size limit for the entries of the next AppendEntries to one peer.
@@ -37,20 +37,25 @@ pub(super) struct AppendLimit {
 }
 
 impl AppendLimit {
-    /// Returns the limit, for a leader whose log has this budget. An entry above the limit is sent
-    /// on its own.
+    /// Returns the limit. `log_budget_bytes` is the size to which the leader trims its log in
+    /// memory. An entry above the limit is sent on its own.
     pub(super) fn bytes(&self, log_budget_bytes: usize) -> usize {
         let affordable_bytes = log_budget_bytes / REQUESTS_PER_LOG_BUDGET;
         self.estimated_bytes.min(affordable_bytes).max(APPEND_BYTES_MIN)
     }
 
     /// Adapts the limit to a peer that took `reply_ms` to reply to `request`.
-    pub(super) fn adapt(&mut self, request: &AppendEntries, reply_ms: u64, timeout_ms: u64) {
+    pub(super) fn adapt(
+        &mut self,
+        request: &AppendEntries,
+        reply_ms: u64,
+        election_timeout_ms: u64,
+    ) {
         // Start from what was sent, not from the old limit. A quick reply to a small request does
         // not show that the link can carry a large one. So a heartbeat resets the limit.
         let sent_bytes: usize = request.entries.iter().map(|entry| entry.encoded_len()).sum();
 
-        let quick_ms = QUICK_REPLY_MS.min(timeout_ms / QUICK_REPLIES_PER_TIMEOUT);
+        let quick_ms = QUICK_REPLY_MS.min(election_timeout_ms / QUICK_REPLIES_PER_TIMEOUT);
         if reply_ms < quick_ms {
             self.estimated_bytes = sent_bytes * 2;
         } else {
