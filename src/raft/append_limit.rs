@@ -37,8 +37,8 @@ pub(super) struct AppendLimit {
 }
 
 impl AppendLimit {
-    /// Returns the limit. `log_budget_bytes` is the size to which the leader trims its log in
-    /// memory. An entry above the limit is sent on its own.
+    /// Returns the limit. `log_budget_bytes` is how much of its log the leader keeps in memory:
+    /// see [`super::compaction`]. An entry above the limit is sent on its own.
     pub(super) fn bytes(&self, log_budget_bytes: usize) -> usize {
         let affordable_bytes = log_budget_bytes / REQUESTS_PER_LOG_BUDGET;
         self.estimated_bytes.min(affordable_bytes).max(APPEND_BYTES_MIN)

@@ -172,8 +172,8 @@ fn send_burst(node: &Node, request: &str) {
 /// AppendEntries that it can.
 ///
 /// The whole rule has enough slack to hide those messages. So there is only one key and one client,
-/// and the log stays within its ordinary budget. Nothing is allowed for the disk's buffers, or for
-/// large messages to the followers that keep up.
+/// and the log stays within its ordinary budget. The test's limit leaves out the disk's buffers,
+/// and large messages to the followers that keep up.
 fn check_largest_messages(node_count: usize) {
     const MESSAGE_BYTES_MAX: usize = 8 * MIB;
     const RAFT_LOG_BYTES_MAX: usize = 256 * MIB;

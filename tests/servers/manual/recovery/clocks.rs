@@ -39,13 +39,15 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
 
     procedure.step(1).assert_says("Start any node that is down, but do not stop a running one");
     outdated.restart();
+
+    // With the healthy node as its seed, only its option makes the collector accept the records.
     operator.set_word("NAME", "shop");
-    let crashed_collector = operator.start_server(&current, &procedure.step(2).block());
+    let crashed_collector = operator.start_server(&healthy, &procedure.step(2).block());
     wait_for_peer_state(&current, crashed_collector.port, "live");
     drop(crashed_collector);
 
     procedure.step(4).assert_says("If the collector has crashed, go back to step 2");
-    let collector = operator.start_server(&current, &procedure.step(2).block());
+    let collector = operator.start_server(&healthy, &procedure.step(2).block());
     let live_row = format!("id={} state=live", collector.connect().info("node_id"));
     for node in [&current, &outdated, &healthy] {
         let list_peers = procedure.step(3).code("kvstore client");

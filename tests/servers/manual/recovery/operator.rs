@@ -19,8 +19,8 @@ use crate::common::{
 };
 
 /// The words that the page asks its reader to replace, except for `OPTIONS`.
-const PLACEHOLDERS: [&str; 8] =
-    ["ADDRESS", "BACKUP", "COPY", "DIR", "ID", "NAME", "SAVED", "SCRATCH"];
+const PLACEHOLDERS: [&str; 9] =
+    ["ADDRESS", "BACKUP", "COPY", "DIR", "ID", "NAME", "NEW", "SAVED", "SCRATCH"];
 
 /// The reader, with a folder for all that the commands create.
 pub struct Operator {
@@ -123,14 +123,14 @@ impl Operator {
 
     /// Exports `node` to a new file, as the backup job does, and returns the file's name.
     pub fn back_up(&mut self, node: &Node) -> String {
-        self.export_to_new_file(node, "kvstore export ADDRESS > BACKUP")
+        self.export_to_new_file(node, "kvstore export ADDRESS > NEW")
     }
 
-    /// Repeats `script` until it succeeds, each time with a new `BACKUP`. Returns that file's name.
+    /// Repeats `script` until it succeeds, each time with another `NEW`. Returns that file's name.
     pub fn export_to_new_file(&mut self, node: &Node, script: &str) -> String {
         poll("the export succeeds", || {
             let name = self.new_name("backup");
-            self.set_word("BACKUP", &name);
+            self.set_word("NEW", &name);
             (self.run(node, script).code == Some(0)).then_some(name)
         })
     }

@@ -65,7 +65,8 @@ fn deleted_keys_are_rescued_although_the_node_crashes_meanwhile() {
     procedure.step(1).assert_says("[Testing a backup]");
     let trial = operator.test_backup(&backup).expect("the backup is intact");
 
-    // `BACKUP` is still the only file that has the deleted keys.
+    // A slip must not overwrite the only file that has the deleted keys.
+    operator.set_word("NEW", &backup);
     assert_ne!(operator.run(&node, &procedure.step(2).block()).code, Some(0));
 
     node.kill();
