@@ -112,7 +112,9 @@ fn a_raft_cluster_is_restored_from_its_newest_copy() {
         fs::write(operator.path(copy).join("node"), "").unwrap();
     }
 
-    nodes.iter_mut().for_each(Node::restart);
+    for node in nodes.iter_mut() {
+        node.restart();
+    }
     ledger.clone().write_batch(&nodes[0], "unwanted");
 
     put_copies_back(&mut operator, &mut nodes, &copies);
@@ -136,12 +138,18 @@ fn a_cluster_in_eventual_mode_is_restored_from_its_only_good_copy() {
     ledger.write_batch(&nodes[1], "first");
     ledger.wait_until_stored(&nodes[1]);
     ledger.write_batch(&nodes[1], "second");
-    nodes.iter().for_each(|node| ledger.wait_until_stored(node));
-    nodes.iter_mut().for_each(Node::stop);
+    for node in nodes.iter() {
+        ledger.wait_until_stored(node);
+    }
+    for node in nodes.iter_mut() {
+        node.stop();
+    }
     let copies = [0, 1].map(|index| copy_directory(&mut operator, &nodes[index]));
     corrupt(&operator.path(&copies[1]), "value 5 of first");
 
-    nodes.iter_mut().for_each(Node::restart);
+    for node in nodes.iter_mut() {
+        node.restart();
+    }
     wait_until_linked(&nodes);
     ledger.clone().write_batch(&nodes[2], "unwanted");
 
@@ -152,7 +160,9 @@ fn a_cluster_in_eventual_mode_is_restored_from_its_only_good_copy() {
     operator.empty(&procedure.step(4), slice::from_ref(&nodes[1]));
 
     rename_cluster(&procedure.step(5), &mut nodes);
-    nodes.iter_mut().for_each(Node::restart);
+    for node in nodes.iter_mut() {
+        node.restart();
+    }
     wait_until_ready(&nodes[0]);
     for id in old_ids {
         wait_for_peers(&nodes[0], &format!("id={id} state=connecting"));

@@ -217,8 +217,12 @@ impl Operator {
         self.empty(&procedure.step(3), nodes);
 
         rename_cluster(&procedure.step(4), nodes);
-        nodes.iter_mut().for_each(Node::restart);
-        nodes.iter().for_each(|node| wait_until_ready(node));
+        for node in nodes.iter_mut() {
+            node.restart();
+        }
+        for node in nodes.iter() {
+            wait_until_ready(node);
+        }
 
         self.set_word("BACKUP", backup);
         let restore = procedure.step(5).block();

@@ -69,7 +69,9 @@ pub fn force_best_survivor(operator: &mut Operator, survivors: &mut [Node]) {
 /// Follows step 7 of "Losing a majority".
 pub fn rejoin(operator: &Operator, other_survivors: &mut [Node]) {
     operator.empty(&Passage::section("Losing a majority").step(7), other_survivors);
-    other_survivors.iter_mut().for_each(Node::restart);
+    for node in other_survivors.iter_mut() {
+        node.restart();
+    }
 }
 
 /// Of two survivors, one is outdated, and the other has one bad byte. The operator first converts
