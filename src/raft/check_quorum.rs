@@ -1,24 +1,71 @@
 //! Check-quorum: a leader that cannot reach a majority steps down (dissertation §6.2).
+//!
+//! Leader A is cut off from followers B and C, so it can commit nothing. If it stayed leader, its
+//! clients would keep waiting instead of trying another node. So A steps down once it has had no
+//! *contact* with a majority for an election timeout. Two things count as contact with a peer:
+//!
+//! - **A reply,** for one election timeout. An idle leader thus steps down after two timeouts.
+//! - **A request in flight,** if the peer lacks entries. A large entry or a slow fsync can take
+//!   longer than the election timeout, and a new leader would be no faster.
+//!
+//! The second kind needs a limit. Suppose that A's network passes small packets, but loses large
+//! ones. A's request times out, its link reconnects at once, and A sends the same large entry
+//! again. A request is then always in flight, although none arrives. So A counts each peer's
+//! [`LostRequests`], and at [`LOST_REQUESTS_LIMIT`], only replies count as contact.
+//!
+//! Safety does not depend on any of this, because each commit and each linearizable read needs
+//! replies from a majority.
+//!
+//! # Limits
+//!
+//! - A slow follower can reach the limit too. Its restart loses one request, and a broken
+//!   connection while it catches up loses another. If the majority depends on that follower, this
+//!   can cause a needless election.
+//! - A state transfer starts again on each new connection, with small requests that get replies. If
+//!   that happens more often than every two election timeouts, the leader does not step down.
 
+use super::messages::AppendOutcome;
 use super::replica::Replica;
 use super::role::Role;
 use crate::base::types::NodeId;
 
+/// After this many lost requests, a request in flight no longer counts as contact. With a limit of
+/// one, a single broken connection to a follower with a slow disk could depose the leader.
+const LOST_REQUESTS_LIMIT: u8 = 2;
+
+/// Counts the requests that got no reply since the peer last accepted an AppendEntries.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LostRequests {
+    count: u8,
+}
+
+impl LostRequests {
+    pub(super) fn record_loss(&mut self) {
+        self.count = self.count.saturating_add(1);
+    }
+
+    /// Resets the count if the peer has accepted an AppendEntries. A rejection is not enough: each
+    /// attempt at a state transfer begins with one, even if the data never arrives.
+    pub(super) fn record_reply(&mut self, outcome: AppendOutcome) {
+        if matches!(outcome, AppendOutcome::Accepted(_)) {
+            self.count = 0;
+        }
+    }
+
+    fn is_below_limit(&self) -> bool {
+        self.count < LOST_REQUESTS_LIMIT
+    }
+}
+
 /// Check-quorum.
 impl Replica {
-    /// Steps down if a majority of the voters has been unresponsive for an election timeout.
-    ///
-    /// A leader that is cut off from the majority can commit nothing. If it stayed leader, its
-    /// clients would keep waiting instead of trying another node (dissertation §6.2). A peer counts
-    /// as responsive for one timeout after its last reply, so on an idle leader this takes two
-    /// timeouts in all. A peer with entries in flight counts as responsive until the caller reports
-    /// that its link has failed, so a busy leader may take longer.
+    /// Steps down if this leader has had no contact with a majority for an election timeout.
     pub(super) fn check_quorum(&mut self) {
-        let is_majority_responsive = self.is_majority_responsive();
+        let has_contact_with_majority = self.has_contact_with_majority();
         let Role::Leader(state) = &mut self.role else {
             return;
         };
-        if is_majority_responsive {
+        if has_contact_with_majority {
             state.last_quorum_ms = self.now_ms;
             return;
         }
@@ -33,21 +80,19 @@ impl Replica {
         }
     }
 
-    fn is_majority_responsive(&self) -> bool {
+    fn has_contact_with_majority(&self) -> bool {
         self.members()
             .has_majority(|id| self.is_recently_active(id) || self.is_busy_catching_up(id))
     }
 
-    /// Whether a peer lacks entries and has a request in flight.
-    ///
-    /// Such a peer gets the benefit of the doubt, because a large entry or a slow fsync must not
-    /// depose the leader. If the peer is really gone, the caller's connection times out, and it
-    /// calls [`Replica::handle_link_failure`].
+    /// Whether a peer has a request in flight that counts as contact.
     fn is_busy_catching_up(&self, peer: NodeId) -> bool {
         let Some(progress) = self.role.progress(peer) else {
             return false;
         };
-        progress.is_in_flight && progress.next_index <= self.log.last().index
+
+        let lacks_entries = progress.next_index <= self.log.last().index;
+        lacks_entries && progress.is_in_flight && progress.lost_requests.is_below_limit()
     }
 
     /// Whether a member is this leader itself, or has replied to it within the election timeout.

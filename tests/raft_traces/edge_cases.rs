@@ -176,16 +176,6 @@ fn join(cluster: &mut Cluster, id: u64, address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns a cluster in which node 3 needs entries that the leader, node 1, has compacted. Node 3
-/// has the key `old`, and the others have only `new`.
-fn cluster_with_lagging_follower() -> Cluster {
-    let mut cluster = Cluster::with_leader(3);
-    cluster.put(1, "old").replicate(1, &[2, 3]).compact(3);
-    cluster.propose(1, Operation::delete(b"old")).put(1, "new").replicate(1, &[2]).compact(1);
-    cluster.restart(1).elect(1, &[2]);
-    cluster
-}
-
 /// Runs the remaining steps of a transfer from node 1 to node 3.
 fn finish_transfer(cluster: &mut Cluster, transfer: &mut StateTransfer) {
     loop {
@@ -199,7 +189,7 @@ fn finish_transfer(cluster: &mut Cluster, transfer: &mut StateTransfer) {
 /// A follower learns from its own log that a forwarded write has succeeded.
 #[test]
 fn a_follower_forwards_no_requests_until_its_transfer_is_complete() {
-    let mut cluster = cluster_with_lagging_follower();
+    let mut cluster = Cluster::with_lagging_follower();
 
     finish_transfer(&mut cluster, &mut StateTransfer::default());
     assert!(!cluster.node(3).can_forward_to_leader());
@@ -210,7 +200,7 @@ fn a_follower_forwards_no_requests_until_its_transfer_is_complete() {
 
 #[test]
 fn a_delayed_merge_is_refused_once_the_follower_has_committed_more() {
-    let mut cluster = cluster_with_lagging_follower();
+    let mut cluster = Cluster::with_lagging_follower();
     let mut transfer = StateTransfer::default();
     let delayed_merge = loop {
         let mut requests = cluster.append(1, 3).send_transfer_step(1, 3, &mut transfer);
@@ -272,7 +262,7 @@ fn install_over_five_entries(base: EntryId) -> Cluster {
 fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
     // More than the 64 MiB that a leader normally retains.
     const WRITTEN_MIB: usize = 80;
-    let mut cluster = cluster_with_lagging_follower();
+    let mut cluster = Cluster::with_lagging_follower();
     let mut transfer = StateTransfer::default();
 
     cluster.replicate(1, &[2]).append(1, 3);
@@ -303,7 +293,7 @@ fn entries_written_during_a_slow_transfer_are_retained_for_the_follower() {
 fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
     // The last four fit into the limit of 256 MiB. So would the first, but a log has no gaps.
     const COMMAND_MIB: [usize; 6] = [1, 100, 60, 1, 120, 60];
-    let mut cluster = cluster_with_lagging_follower();
+    let mut cluster = Cluster::with_lagging_follower();
     cluster.replicate(1, &[2]).append(1, 3);
     cluster.send_transfer_step(1, 3, &mut StateTransfer::default());
 
@@ -330,7 +320,7 @@ fn entries_are_retained_for_a_stalled_transfer_only_up_to_a_limit() {
 /// The log's budget counts the length of a command, so spare capacity would be memory beyond it.
 #[test]
 fn a_proposed_command_keeps_no_spare_capacity() {
-    let mut cluster = cluster_with_lagging_follower();
+    let mut cluster = Cluster::with_lagging_follower();
     let mut command = Vec::with_capacity(4_096);
     command.push(0);
 

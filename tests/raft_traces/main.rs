@@ -16,6 +16,7 @@
 //! The other traces are written in Rust, because a script would not show them well:
 //!
 //! - A leader steps down, and a follower campaigns, at the right moment: `timeouts.rs`.
+//! - A leader tells a slow follower from a link that loses large packets: `lost_requests.rs`.
 //! - A node promises nothing that is not on its disk: `durability.rs`.
 //! - A leader that steps down does not drop the writes that it has accepted: `open_entry.rs`.
 //! - Duplicate and delayed messages, and slow state transfers, do no harm: `edge_cases.rs`.
@@ -23,6 +24,7 @@
 mod cluster;
 mod durability;
 mod edge_cases;
+mod lost_requests;
 #[path = "../common/machine.rs"]
 mod machine;
 mod open_entry;

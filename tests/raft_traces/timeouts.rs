@@ -1,6 +1,6 @@
 //! When exactly a leader steps down, and when a follower campaigns.
 
-use crate::cluster::{Cluster, put_operation};
+use crate::cluster::Cluster;
 use crate::machine::ELECTION_TIMEOUT_MS;
 
 /// An early election starts within this time after the leader's connection has closed.
@@ -48,20 +48,6 @@ fn a_leader_steps_down_two_timeouts_after_the_last_reply_and_campaigns_at_once()
     cluster.request_vote(1, 2);
     assert_eq!(cluster.node(2).leader(), None);
     assert!(cluster.timeout_ms(2) < EARLY_ELECTION_MS_MAX);
-}
-
-/// A large entry can take longer than an election timeout to send.
-#[test]
-fn entries_in_flight_count_as_contact_until_their_connection_breaks() {
-    let mut cluster = Cluster::with_leader(3);
-    cluster.forward_write(1, 1, put_operation("large"));
-    cluster.send(1, 2);
-    assert!(cluster.run_timers(1, LONG_TIME_MS).is_leader(1));
-
-    cluster.node_mut(1).handle_link_failure(2);
-
-    assert!(cluster.run_timers(1, 900).is_leader(1));
-    assert!(!cluster.run_timers(1, 300).is_leader(1), "an election timeout has passed");
 }
 
 /// The leader sends no heartbeat while it waits for a reply, so a slow fsync looks like silence.
