@@ -3,9 +3,9 @@
 //! "No delete is undone after a tombstone is dropped" holds trivially if no run ever drops a
 //! tombstone, and a small change to a timeout could cause that without anyone noticing. So the
 //! simulations count such events, and a test with many seeds fails if one of them never occurs.
-//! The groups `JOINING`, `OUTAGES` and `…_SIZE_LIMITS` have schedules that aim at their events, so
-//! even the few seeds of a debug build must reach those. They must also reach the `…_RACES`, in
-//! which a client writes a key on which a background job is working.
+//! The groups `JOINING`, `OUTAGES`, `LASTING_FAULTS` and `…_SIZE_LIMITS` have schedules that aim at
+//! their events, so even the few seeds of a debug build must reach those. They must also reach the
+//! `…_RACES`, in which a client writes a key on which a background job is working.
 //!
 //! One fault can be a step of another: restoring a backup also crashes the node. So `Crashed` is
 //! counted where the schedule chooses a crash, not in the method `crash`. Otherwise restores would
@@ -60,6 +60,7 @@ events! {
     RAFT_SIZE_LIMITS: AppendFull, GrownAppendFull, ForwardFull, ReadPassedWrite;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;
+    LASTING_FAULTS: LinksStayBlocked, LargeAppendLost;
 }
 
 /// How often each event has occurred, in one run or in several.

@@ -169,6 +169,38 @@ impl Cluster {
         self.net.count(Event::OneWayPartition);
     }
 
+    /// Breaks some links of a minority of the nodes. The links among the others keep working.
+    pub fn break_links_of_minority(&mut self) {
+        let minority = (self.nodes.len() - 1) / 2;
+        for _ in 0..minority {
+            let victim = self.pick_victim();
+            if self.net.one_in(2) {
+                self.partition_asymmetrically(victim);
+                self.net.count(Event::LinksStayBlocked);
+            } else {
+                self.break_links_at_random(victim);
+            }
+        }
+    }
+
+    /// Draws a fault for each direction of each link of `node`. Half of them lose only large
+    /// messages, like a tunnel that cannot carry full-sized packets.
+    fn break_links_at_random(&mut self, node: NodeIndex) {
+        // A no-op must get through, as on any real network. Otherwise two such nodes could win
+        // elections in turn, and never commit.
+        let entry_bytes_max = self.net.pick(&[50, 100]);
+
+        for peer in self.peers_of(node) {
+            for direction in [(node, peer), (peer, node)] {
+                if self.net.one_in(2) {
+                    self.network_quality.entry_bytes_max.insert(direction, entry_bytes_max);
+                } else if self.net.one_in(3) {
+                    self.net.blocked.insert(direction);
+                }
+            }
+        }
+    }
+
     /// Compacts a node's log. This is not a fault in itself, but it leads to state transfers.
     pub fn compact_log(&mut self, node: NodeIndex) {
         if !self.nodes[node].is_up || !self.nodes[node].disk_works() {

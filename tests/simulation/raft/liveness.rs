@@ -1,8 +1,11 @@
-//! The liveness check: once the faults have ended, the cluster must recover.
+//! The liveness checks: the cluster must keep working while a minority has faults, and must recover
+//! from any faults once they have ended.
 //!
 //! A cluster that never elects a leader passes every safety check. But a test cannot wait for
 //! "eventually", so it sets a deadline that is far longer than any recovery should take. In virtual
 //! time, a generous deadline costs nothing unless it is missed.
+
+use kvstore::types::Index;
 
 use super::cluster::Cluster;
 use super::node::{id_of, index_of};
@@ -28,6 +31,28 @@ impl Cluster {
             assert!(self.net.now_ms < deadline_ms, "no progress:\n{}", self.describe_nodes());
         }
         self.clients.are_stopped = true;
+    }
+
+    /// Runs until more writes have succeeded, and each leader has committed a new entry or stepped
+    /// down. Any node may lead, because a node with broken links may still reach a majority.
+    pub fn check_progress(&mut self) {
+        let deadline_ms = self.net.now_ms + RECOVERY_TIMEOUT_MS;
+        let target = self.clients.successful_writes + WRITES_MIN;
+        let committed = self.oracle(0).last_committed_index();
+
+        self.clients.are_stopped = false;
+        while self.clients.successful_writes < target || self.has_leader_stuck_at(committed) {
+            self.step();
+            assert!(self.net.now_ms < deadline_ms, "no progress:\n{}", self.describe_nodes());
+        }
+    }
+
+    /// Whether some node believes that it leads, but has committed nothing after `index`.
+    fn has_leader_stuck_at(&self, index: Index) -> bool {
+        self.node_indexes().any(|node| {
+            let replica = self.replica(node);
+            replica.is_leader() && replica.commit_index() <= index
+        })
     }
 
     /// Whether the current cluster has a leader, the right members, and the same data on each.

@@ -5,6 +5,8 @@
 //! a new connection while data is still on its way in the old one. The simulation does not model
 //! connections. It treats each message on its own, and adds notices for "the connection closed".
 
+use std::collections::BTreeMap;
+
 use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
 use kvstore::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
 
@@ -66,6 +68,24 @@ pub struct NetworkQuality {
     messages_per_duplicate: u64,
     /// One in this many messages is held up, for as much as several election timeouts.
     messages_per_delay: u64,
+    /// The size limit of a `(sender, receiver)` pair. An AppendEntries is lost if its entries have
+    /// more bytes than this.
+    pub entry_bytes_max: BTreeMap<(NodeIndex, NodeIndex), usize>,
+}
+
+impl NetworkQuality {
+    fn is_too_large(&self, message: &Message) -> bool {
+        let Message::Request(_, Request::Append(request)) = message else {
+            return false;
+        };
+        let direction = (message.sender(), message.receiver());
+        let Some(&bytes_max) = self.entry_bytes_max.get(&direction) else {
+            return false;
+        };
+
+        let bytes: usize = request.entries.iter().map(|entry| entry.encoded_len()).sum();
+        bytes > bytes_max
+    }
 }
 
 impl Message {
@@ -98,6 +118,7 @@ impl Cluster {
             messages_per_loss: 20 + self.net.below(400),
             messages_per_duplicate: 5 + self.net.below(100),
             messages_per_delay: 10 + self.net.below(200),
+            entry_bytes_max: BTreeMap::new(),
         };
         self.net.is_healthy = false;
     }
@@ -109,6 +130,7 @@ impl Cluster {
             messages_per_loss: NEVER,
             messages_per_duplicate: NEVER,
             messages_per_delay: NEVER,
+            entry_bytes_max: BTreeMap::new(),
         };
         self.net.blocked.clear();
         self.net.is_healthy = true;
@@ -120,6 +142,10 @@ impl Cluster {
         let quality = &self.network_quality;
         if !net.can_reach(message.sender(), message.receiver()) {
             net.count(Event::MessageBlocked);
+            return;
+        }
+        if quality.is_too_large(&message) {
+            net.count(Event::LargeAppendLost);
             return;
         }
 

@@ -37,8 +37,9 @@
 //! round, and `claims` compares what a node says about its commits and its disk with the facts.
 //!
 //! *Liveness* is checked once the faults have ended: writes succeed again, the membership lists the
-//! right nodes, and all members have the same store. Last, the history of everything that the
-//! clients saw must be *linearizable* (see `tests/linearizability`).
+//! right nodes, and all members have the same store. One schedule also demands progress while the
+//! links of a minority stay broken. Last, the history of everything that the clients saw must be
+//! *linearizable* (see `tests/linearizability`).
 //!
 //! # What is left out
 //!
@@ -86,13 +87,13 @@ mod storage;
 mod workload;
 
 use crate::coverage::{
-    COVERAGE_RUNS_MIN, Coverage, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_RACES,
+    COVERAGE_RUNS_MIN, Coverage, LASTING_FAULTS, NETWORK, RAFT, RAFT_SIZE_LIMITS, TRANSFER_RACES,
     TRANSFER_SIZE_LIMITS,
 };
 use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use cluster::Cluster;
 use schedule::{
-    join_while_clients_write, join_with_large_values, random_faults,
+    join_while_clients_write, join_with_large_values, lasting_faults, random_faults,
     random_faults_with_large_values,
 };
 
@@ -130,6 +131,13 @@ fn clusters_agree_when_clients_write_during_a_transfer() {
     let simulate = |seed| Cluster::simulate(join_while_clients_write, seed, Bug::None);
     let seeds = first_seeds(16, 100);
     assert_seeds_pass(seeds.clone(), &simulate).assert_covers(TRANSFER_RACES, seeds.end);
+}
+
+#[test]
+fn clusters_make_progress_while_faults_last() {
+    let simulate = |seed| Cluster::simulate(lasting_faults, seed, Bug::None);
+    let seeds = first_seeds(25, 200);
+    assert_seeds_pass(seeds.clone(), &simulate).assert_covers(LASTING_FAULTS, seeds.end);
 }
 
 #[test]

@@ -48,6 +48,25 @@ pub fn random_faults_with_large_values(cluster: &mut Cluster) {
     random_faults(cluster);
 }
 
+/// Some links of a minority break and are never repaired. The cluster must keep working.
+pub fn lasting_faults(cluster: &mut Cluster) {
+    // A stall may begin only with a later write or election, so one check would not be enough.
+    const CHECKS: u64 = 10;
+
+    cluster.heal_network();
+    configure_and_start(cluster);
+    cluster.heal();
+    cluster.check_liveness();
+
+    cluster.break_links_of_minority();
+    for _ in 0..CHECKS {
+        cluster.check_progress();
+    }
+
+    cluster.abandon_calls();
+    cluster.clients.check_linearizability();
+}
+
 /// A node joins during random faults, and needs more data than one batch of a transfer holds.
 pub fn join_with_large_values(cluster: &mut Cluster) {
     // Two values fill a batch. The clients stay stopped, so that all three keys keep their values.
