@@ -91,9 +91,10 @@ if [ "$round_trip_ms" != 0 ]; then
     for port in $peer_ports; do "$etcd_load" link "$(link_to "$port")" "$port" "$round_trip_ms" & done
 fi
 # etcd makes its system calls without the C library, so a preloaded library could not delay them. With -D, the server
-# remains a child of this shell.
+# remains a child of this shell. strace stops a new thread at every system call until it makes a traced one. So trace
+# sigaltstack too, with which each thread of Rust and Go begins.
 slow_disk=()
-[ "$fsync_ms" = 0 ] || slow_disk=(strace -D -f --seccomp-bpf -o /dev/null -e 'trace=fsync,fdatasync'
+[ "$fsync_ms" = 0 ] || slow_disk=(strace -D -f --seccomp-bpf -o /dev/null -e 'trace=fsync,fdatasync,sigaltstack'
     -e "inject=fsync,fdatasync:delay_exit=${fsync_ms}ms")
 
 # start_kvstore PORT [options], start_etcd PORT: a node that is started again goes on with its data.

@@ -199,7 +199,9 @@ fn start_cluster(build: &Path, options: &Options) -> RaftCluster {
     for _ in 0..3 {
         // With `-D`, the node keeps the id of the started process, so it can be killed.
         let mut program = command_from("strace -D -f --seccomp-bpf -o /dev/null");
-        program.arg("--trace=fsync,fdatasync");
+        // `strace` stops a new thread at every system call until it makes a traced one. Each thread
+        // begins with `sigaltstack`.
+        program.arg("--trace=fsync,fdatasync,sigaltstack");
         program.arg(format!("--inject=fsync,fdatasync:delay_exit={}ms", options.fsync_ms));
         program.arg(build);
 
