@@ -360,6 +360,11 @@ impl Restore {
         Ok(())
     }
 
+    /// Returns whether no key has been refused, held back or evicted so far.
+    pub(in crate::tools) fn has_kept_every_key(&self) -> bool {
+        self.missing.is_empty() && self.evicted == 0
+    }
+
     /// Sends the last keys, and prints a summary. Returns whether every key was kept.
     pub(in crate::tools) fn finish(mut self, client: &mut Client) -> Result<bool> {
         if !self.has_begun {
@@ -380,7 +385,7 @@ impl Restore {
             "keys written: {} (replaced: {replaced}), skipped because they had expired: {}",
             self.written, self.expired
         ));
-        let accepted_all = self.missing.is_empty();
+        let has_kept_every_key = self.has_kept_every_key();
         for text in self.missing.texts() {
             print_stderr(&format!("Error: not written: {text}"));
         }
@@ -398,7 +403,7 @@ impl Restore {
         }
 
         result?;
-        Ok(accepted_all && self.evicted == 0 && abandoned.is_ok())
+        Ok(has_kept_every_key && abandoned.is_ok())
     }
 
     fn target(&mut self, client: &mut Client) -> Result<&mut RestoreTarget> {

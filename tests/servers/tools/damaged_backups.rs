@@ -4,7 +4,7 @@
 use std::process::Stdio;
 
 use super::datasets::restore;
-use super::unexpected_replies::start_mock;
+use super::unexpected_replies::{CLOSE, start_mock};
 use crate::common::{
     Output, Server, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
 };
@@ -14,6 +14,10 @@ const FORMAT_1: &[u8] = include_bytes!("../../compatibility/formats/backups/form
 
 /// The same data in the current format.
 const FORMAT_2: &[u8] = include_bytes!("../../compatibility/formats/backups/format-2.resp");
+
+/// Ends the backup of an export that could not read all data.
+const INCOMPLETE_MARKER: &str =
+    "*3\r\n$6\r\nCLIENT\r\n$7\r\nSETNAME\r\n$25\r\nkvstore-export-incomplete\r\n";
 
 const SET_SAMPLE_DATA: &str = "
     SELECT 3; SET session abc PXAT 9999999999999 -> +OK; +OK
@@ -64,8 +68,6 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
     let without_end_marker = &backup[..backup.rfind('*').unwrap()];
     let format_1 = String::from_utf8(FORMAT_1.to_vec()).unwrap();
     let (without_last_checksum, _) = without_end_marker.rsplit_once('*').unwrap();
-    let incomplete_marker =
-        "*3\r\n$6\r\nCLIENT\r\n$7\r\nSETNAME\r\n$25\r\nkvstore-export-incomplete\r\n";
     connection.set("order", "paid");
 
     for (faulty, message) in [
@@ -75,8 +77,8 @@ fn nothing_in_a_file_is_executed_if_its_backup_has_a_fault() {
         ),
         (backup[..backup.len() / 2].into(), "…truncated: it ends in the middle…--salvage\n"),
         (format!("{without_end_marker}{backup}"), "…its end marker is missing…"),
-        (format!("{without_end_marker}{incomplete_marker}"), "…is incomplete…--salvage\n"),
-        (format!("{without_last_checksum}{incomplete_marker}"), "…number 250 is missing…"),
+        (format!("{without_end_marker}{INCOMPLETE_MARKER}"), "…is incomplete…--salvage\n"),
+        (format!("{without_last_checksum}{INCOMPLETE_MARKER}"), "…number 250 is missing…"),
         (format_1.replace("keys:2", "keys:3"), "…it has 2 of its 3 keys…"),
         (format_1.replace("SELECT", "UNLINK"), "…unexpected request 'UNLINK 3'…"),
         (backup[100..].into(), "…beginning is missing…"),
@@ -123,6 +125,28 @@ fn salvage_restores_every_whole_key_of_a_truncated_backup() {
     let output = restore_file(server.port, "--salvage", cut_in_end_marker);
     output.expect(1, "", "keys written: 2 …the backup is truncated…");
     connection.check(CHECK_SAMPLE_DATA);
+}
+
+/// The exit code is 1 either way, so only the message tells whether to run the restore again.
+#[test]
+fn a_fault_of_the_backup_does_not_hide_a_failure_of_its_last_batch() {
+    let (server, mut connection) = start_and_connect(&[]);
+    connection.set("order", "paid");
+    let backup = export(&server, "").success();
+    let truncated = &backup[..backup.rfind('*').unwrap()];
+    let incomplete = format!("{truncated}{INCOMPLETE_MARKER}");
+
+    let output = restore_file(server.port, "--salvage", &incomplete);
+    output.expect(1, "", "keys written: 1 …It was restored to its end…");
+
+    for (reply, cause) in [(CLOSE, "connection"), ("-OOM no memory", "no memory")] {
+        for faulty in [truncated, &incomplete] {
+            let output = restore_file(start_mock(&[("SET", reply)]), "--salvage", faulty);
+
+            let message = format!("…{cause}…the backup is…Keys that were already restored remain…");
+            output.expect(1, "", &message);
+        }
+    }
 }
 
 #[test]
