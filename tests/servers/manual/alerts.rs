@@ -21,6 +21,21 @@ fn the_alerts_fire_and_the_queries_of_the_dashboard_are_valid() {
     }
 }
 
+/// `rate` needs two samples in its range, and by default, Prometheus takes one a minute.
+#[test]
+fn every_range_has_two_samples_even_if_a_scrape_is_missed() {
+    const MINUTES_MIN: u32 = 3;
+    let rules = alerts_and_dashboard_as_rules();
+
+    let ranges: Vec<&str> = rules.split(['[', ']']).skip(1).step_by(2).collect();
+
+    assert!(!ranges.is_empty(), "no range was found in {rules}");
+    for range in ranges {
+        let minutes: u32 = range.trim_end_matches('m').parse().expect("a number of minutes");
+        assert!(minutes >= MINUTES_MIN, "[{range}] is too short");
+    }
+}
+
 /// An alert on a misspelled metric is valid, but never fires.
 #[test]
 fn alerts_and_the_dashboard_use_only_existing_metrics() {
