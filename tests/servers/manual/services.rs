@@ -71,6 +71,20 @@ fn the_compose_file_publishes_its_ports_only_on_loopback() {
     }
 }
 
+/// A node that has run out of threads also turns away probes and peers.
+#[test]
+fn the_unit_and_the_compose_file_allow_no_more_connections_than_a_small_machine_has_threads() {
+    // A container on a machine of 1 GB gets about 1,100 threads, and the node needs some itself.
+    const CONNECTIONS_MAX: u32 = 1_000;
+
+    for language in ["systemd", "yaml"] {
+        let example = code_blocks(OPERATIONS, language).remove(0);
+        let (_, rest) = example.split_once("KVSTORE_MAX_CONNECTIONS=").expect("there is a limit");
+        let limit: u32 = rest.lines().next().unwrap().parse().unwrap();
+        assert!(limit <= CONNECTIONS_MAX, "{example}");
+    }
+}
+
 /// Returns the text in the brackets of each `key: [...]` in a YAML file.
 fn find_lists<'a>(yaml: &'a str, key: &str) -> Vec<&'a str> {
     let mut lists = Vec::new();
