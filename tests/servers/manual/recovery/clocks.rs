@@ -6,14 +6,14 @@ use super::ledger::Ledger;
 use super::operator::Operator;
 use super::page::Passage;
 use crate::common::{
-    Node, assert_ok, query, start_linked, wait_for_peer_state, wait_for_peers, wait_until,
+    Node, Server, get, signal, start_linked, wait_for_peer_state, wait_for_peers, wait_until,
     wait_until_ready,
 };
 use crate::replication::wrong_clock::{DAY_MS, WrongClock};
 
 /// Two nodes have future records, and one of them was down during the last batch. Restamping that
-/// one last would undo the batch. A third node rejects both, and has a write of its own in memory.
-/// Then the collector crashes.
+/// one last would undo the batch. A third node rejects both, and has a write of its own in memory,
+/// which it cannot export. Then the collector crashes.
 #[test]
 #[ignore = "restarts a cluster twice"]
 fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes() {
@@ -31,13 +31,13 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
 
     let mut healthy = Node::memory().with(&["--cluster=shop"]).start();
     ledger.set(&healthy, "session", "unsent");
-    assert_ok(&healthy, "SET session unsent EX 3600");
     clock.set_ahead(0);
     current.seeds = vec![healthy.address()];
     current.restart();
     wait_for_peers(&current, "'Timestamps in the future' in the manual");
 
-    procedure.step(1).assert_says("Start any node that is down, but do not stop a running one");
+    procedure.step(1).assert_says("Never stop a node without a data directory");
+    operator.save(&procedure.step(1), slice::from_mut(&mut outdated));
     outdated.restart();
 
     // With the healthy node as its seed, only its option makes the collector accept the records.
@@ -48,13 +48,7 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
 
     procedure.step(4).assert_says("If the collector has crashed, go back to step 2");
     let collector = operator.start_server(&healthy, &procedure.step(2).block());
-    let live_row = format!("id={} state=live", collector.connect().info("node_id"));
-    for node in [&current, &outdated, &healthy] {
-        let list_peers = procedure.step(3).code("kvstore client");
-        wait_until(&live_row, || operator.run(node, &list_peers).success().contains(&live_row));
-    }
-
-    let merged = operator.export_to_new_file(&current, &procedure.step(4).block());
+    let merged = export_collector(&mut operator, &collector, &[&current, &outdated, &healthy]);
 
     procedure.step(5).assert_says("[Going back to a backup]");
     assert!(operator.test_backup(&merged).is_some());
@@ -65,9 +59,63 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
     let mut nodes = [current, outdated, healthy];
     operator.go_back_to(&merged, &mut nodes);
 
-    operator.check(&Passage::section("Going back to a backup").step(6), &nodes, &ledger);
-    let seconds_left: i64 = query(&nodes[0], "TTL session").parse().unwrap();
-    assert!((1..=3_600).contains(&seconds_left), "{seconds_left}");
+    operator.check(&procedure.step(7), &nodes, &ledger);
+}
+
+/// A client overwrites a key at the node that has rejected its future record. The collector lets
+/// that record win, so the later value survives only in the export from before.
+#[test]
+#[ignore = "restarts a cluster"]
+fn a_value_that_loses_to_a_future_record_is_rescued() {
+    let Some(clock) = WrongClock::create(0) else { return };
+    let procedure = Passage::section("Timestamps in the future");
+    let mut operator = Operator::new();
+    let mut ledger = Ledger::default();
+    let nodes = [clock.attach_to(Node::disk()), Node::disk()];
+    let [mut ahead, healthy] = start_linked(nodes.map(|node| node.with(&["--cluster=shop"])));
+    ledger.write_batch(&ahead, "first");
+    ledger.wait_until_stored(&healthy);
+
+    // A peer that answers would correct the wrong clock.
+    ahead.stop();
+    signal(healthy.pid(), "STOP");
+    clock.set_ahead(DAY_MS);
+    ahead.restart();
+    ledger.write_batch(&ahead, "future");
+    clock.set_ahead(0);
+    signal(healthy.pid(), "CONT");
+    wait_for_peers(&ahead, "replication rejected");
+    ledger.set(&healthy, "latest", "later");
+
+    procedure.step(1).assert_says("Export each running node");
+    operator.set_saved_name(&healthy, "healthy");
+    operator.run(&healthy, &Passage::section("Saving nodes").step(1).block()).success();
+
+    operator.set_word("NAME", "shop");
+    let collector = operator.start_server(&ahead, &procedure.step(2).block());
+    let merged = export_collector(&mut operator, &collector, &[&ahead, &healthy]);
+    drop(collector);
+    let mut nodes = [ahead, healthy];
+    operator.go_back_to(&merged, &mut nodes);
+    assert_eq!(get(&nodes[0], "latest").as_deref(), Some("future"));
+
+    procedure.step(6).assert_says("[Rescuing keys] with the copies from step 1");
+    let trial = operator.test_backup("healthy.export").expect("the export is intact");
+    operator.rescue_keys(trial, &nodes[0], &ledger);
+    operator.check(&procedure.step(7), &nodes, &ledger);
+}
+
+/// Follows steps 3 and 4 of "Timestamps in the future", and returns the name of the file.
+fn export_collector(operator: &mut Operator, collector: &Server, nodes: &[&Node]) -> String {
+    let procedure = Passage::section("Timestamps in the future");
+
+    let live_row = format!("id={} state=live", collector.connect().info("node_id"));
+    for node in nodes {
+        let list_peers = procedure.step(3).code("kvstore client");
+        wait_until(&live_row, || operator.run(node, &list_peers).success().contains(&live_row));
+    }
+
+    operator.export_to_new_file(nodes[0], &procedure.step(4).block())
 }
 
 /// The node crashes right after the repair. A new peer accepts its records only if the repair has

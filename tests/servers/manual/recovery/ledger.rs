@@ -1,65 +1,182 @@
 //! Remembers what a store has acknowledged, to compare it with the result of a recovery.
+//!
+//! The data is like an application's. It has two databases, expiry times, and keys that a shell
+//! would mangle, because a procedure can lose each of these and still keep every plain key.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use kvstore::client::Client;
+use kvstore::client::{Client, Response};
+use kvstore::error::Result;
 
-use crate::common::{Server, wait_for_reply, wait_until, wait_until_ready};
+use crate::common::{Server, poll, wait_for_text, wait_until, wait_until_ready};
 
-/// The number of keys that [`Ledger::write_batch`] writes.
+/// The number of plain keys that [`Ledger::write_batch`] writes.
 const BATCH_KEYS: usize = 10;
+
+/// The database that the tests use besides 0.
+pub const SECOND_DATABASE: u32 = 2;
+
+/// A Unix time in the year 2286.
+const DISTANT_EXPIRY_MS: i64 = 9_999_999_999_999;
+
+/// Beginnings of keys that need quotes, or look like an option, a comment or an item of a list.
+const AWKWARD_PREFIXES: [&[u8]; 6] =
+    [b"two\r\nlines\t", b"\0\xff", "café".as_bytes(), b"-n 'a\" \\*", b"#", b"1) "];
+
+/// A key of one database.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    database: u32,
+    name: Vec<u8>,
+}
+
+impl Key {
+    fn new(database: u32, name: impl Into<Vec<u8>>) -> Key {
+        Key { database, name: name.into() }
+    }
+
+    /// Deletes the key from `node`, without telling any ledger.
+    pub fn delete_from(&self, node: &Server) {
+        write_until_acknowledged(node, self.database, &[b"DEL", &self.name]);
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Value {
+    bytes: Vec<u8>,
+    expiry_ms: Option<i64>,
+}
 
 /// The keys and values that a store must have. A clone keeps an earlier state, such as a backup's.
 #[derive(Clone, Default)]
 pub struct Ledger {
-    values: BTreeMap<String, String>,
+    values: BTreeMap<Key, Value>,
 }
 
+/// Writing.
 impl Ledger {
-    /// Writes `NAME-0` to `NAME-9`, each with a request of its own. Also overwrites the key
-    /// `latest`, and replaces the key `only-OLD_NAME` of the previous batch with `only-NAME`. So a
-    /// store that misses a batch has missing, outdated and deleted keys.
+    /// Writes `NAME-0` to `NAME-9` and some awkward keys, each with a request of its own. Also
+    /// replaces the key `only-OLD_NAME` of the previous batch with `only-NAME`, and ends by
+    /// overwriting `latest`. So a store that misses a batch has missing, outdated and deleted keys.
     pub fn write_batch(&mut self, node: &Server, name: &str) {
-        if let Some(previous) = self.values.get("latest").cloned() {
-            self.delete(node, &format!("only-{previous}"));
+        if let Some(previous) = self.values.get(&Key::new(0, "latest")) {
+            let key = Key::new(0, [b"only-", previous.bytes.as_slice()].concat());
+            key.delete_from(node);
+            self.values.remove(&key);
         }
 
         for number in 0..BATCH_KEYS {
             self.set(node, &format!("{name}-{number}"), &format!("value {number} of {name}"));
         }
+
+        for prefix in AWKWARD_PREFIXES {
+            let bytes = [prefix, name.as_bytes()].concat();
+            let key = Key::new(0, bytes.clone());
+            self.write(node, key, Value { bytes, expiry_ms: Some(DISTANT_EXPIRY_MS) });
+        }
+
+        // Database 0 has the same keys, so a mix-up of the databases changes their values.
+        for key in [format!("{name}-0").as_str(), "latest"] {
+            let bytes = format!("session of {name}").into_bytes();
+            let value = Value { bytes, expiry_ms: Some(DISTANT_EXPIRY_MS) };
+            self.write(node, Key::new(SECOND_DATABASE, key), value);
+        }
+
         self.set(node, &format!("only-{name}"), "yes");
         self.set(node, "latest", name);
     }
 
-    /// Repeats the write until it is acknowledged, because a busy machine can cause an election.
+    /// Writes a key of database 0 that does not expire.
     pub fn set(&mut self, node: &Server, key: &str, value: &str) {
-        wait_for_reply(node, &format!("SET {key} '{value}'"), "OK");
-        self.values.insert(key.into(), value.into());
+        self.write(node, Key::new(0, key), Value { bytes: value.into(), expiry_ms: None });
     }
 
-    fn delete(&mut self, node: &Server, key: &str) {
-        let mut client = Client::connect(&node.address()).unwrap();
-        wait_until("the delete is acknowledged", || client.delete(key).is_ok());
-        self.values.remove(key);
-    }
-
-    /// Returns the value that was acknowledged last, or `None` if the key was deleted.
-    pub fn value(&self, key: &str) -> Option<&str> {
-        self.values.get(key).map(String::as_str)
-    }
-
-    /// Waits until `node` is ready, and has these keys and values, and no others.
-    #[track_caller]
-    pub fn wait_until_stored(&self, node: &Server) {
-        let mut request = String::from("MGET");
-        let mut expected = String::new();
-        for (key, value) in &self.values {
-            request += &format!(" {key}");
-            expected += &format!("{value}\n");
+    fn write(&mut self, node: &Server, key: Key, value: Value) {
+        let expiry = value.expiry_ms.map(|expiry_ms| expiry_ms.to_string());
+        let mut request: Vec<&[u8]> = vec![b"SET", &key.name, &value.bytes];
+        if let Some(expiry) = &expiry {
+            request.extend([b"PXAT", expiry.as_bytes()]);
         }
 
-        wait_until_ready(node);
-        wait_for_reply(node, &request, expected);
-        wait_for_reply(node, "DBSIZE", self.values.len());
+        write_until_acknowledged(node, key.database, &request);
+        self.values.insert(key, value);
     }
+}
+
+/// Comparing.
+impl Ledger {
+    /// Returns what `node` has now. This does not use an export, which the procedures rely on.
+    pub fn read_from(node: &Server) -> Ledger {
+        wait_until_ready(node);
+        poll("all keys are read", || Ledger::try_read_from(node).ok())
+    }
+
+    fn try_read_from(node: &Server) -> Result<Ledger> {
+        let mut values = BTreeMap::new();
+        for database in [0, SECOND_DATABASE] {
+            let mut client = connect(node, database)?;
+            let Response::Array(names) = client.command(["KEYS", "*"])? else {
+                panic!("the reply to KEYS is not a list");
+            };
+
+            for name in names.into_iter().filter_map(Response::value) {
+                let Some(bytes) = client.get(&name)? else { continue };
+                let expiry_ms = match client.request_checked(&[b"PEXPIRETIME", &name])? {
+                    Response::Integer(expiry_ms) if expiry_ms >= 0 => Some(expiry_ms),
+                    _ => None,
+                };
+                values.insert(Key { database, name }, Value { bytes, expiry_ms });
+            }
+        }
+        Ok(Ledger { values })
+    }
+
+    /// Returns the keys of this ledger that `other` lacks.
+    pub fn keys_missing_in(&self, other: &Ledger) -> Vec<&Key> {
+        self.values.keys().filter(|key| !other.values.contains_key(key)).collect()
+    }
+
+    /// Returns the keys that `other` has too, but with another value or expiry time.
+    pub fn keys_changed_in(&self, other: &Ledger) -> Vec<&Key> {
+        let mut keys = Vec::new();
+        for (key, value) in &self.values {
+            if other.values.get(key).is_some_and(|other_value| other_value != value) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    /// Waits until `node` is ready, and has these keys, values and expiry times, and no others.
+    #[track_caller]
+    pub fn wait_until_stored(&self, node: &Server) {
+        wait_for_text(&self.to_string(), || Ledger::read_from(node).to_string());
+    }
+}
+
+/// Begins with the number of keys, so that the text of one ledger is never part of another's.
+impl fmt::Display for Ledger {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        writeln!(formatter, "a ledger of {} keys:", self.values.len())?;
+        for (Key { database, name }, Value { bytes, expiry_ms }) in &self.values {
+            let name = name.escape_ascii();
+            let bytes = bytes.escape_ascii();
+            writeln!(formatter, "db{database} '{name}' = '{bytes}', expiry {expiry_ms:?}")?;
+        }
+        Ok(())
+    }
+}
+
+fn connect(node: &Server, database: u32) -> Result<Client> {
+    let mut client = Client::connect(&node.address())?;
+    client.command(["SELECT", &database.to_string()])?;
+    Ok(client)
+}
+
+/// A write may need several attempts, because a busy machine can cause an election.
+fn write_until_acknowledged(node: &Server, database: u32, request: &[&[u8]]) {
+    wait_until("the write is acknowledged", || {
+        connect(node, database).is_ok_and(|mut client| client.request_checked(request).is_ok())
+    });
 }

@@ -14,9 +14,11 @@
 
 mod backups;
 mod clocks;
+mod cutting;
 mod damage;
 mod ledger;
 mod operator;
 mod page;
 mod raft;
+mod rescue;
 mod saving;

@@ -14,13 +14,12 @@ use tempfile::TempDir;
 use super::ledger::Ledger;
 use super::page::Passage;
 use crate::common::{
-    Node, Output, Server, assert_has, binary, free_port, get, poll, run, wait_for_reply,
-    wait_until, wait_until_ready,
+    Node, Output, Server, assert_has, binary, free_port, poll, run, wait_until, wait_until_ready,
 };
 
 /// The words that the page asks its reader to replace, except for `OPTIONS`.
-const PLACEHOLDERS: [&str; 9] =
-    ["ADDRESS", "BACKUP", "COPY", "DIR", "ID", "NAME", "NEW", "SAVED", "SCRATCH"];
+const PLACEHOLDERS: [&str; 11] =
+    ["ADDRESS", "BACKUP", "BYTES", "COPY", "DIR", "ID", "LOG", "NAME", "NEW", "SAVED", "SCRATCH"];
 
 /// The reader, with a folder for all that the commands create.
 pub struct Operator {
@@ -231,53 +230,62 @@ impl Operator {
 
     /// Follows step 1 of "Rescuing keys" with the saved directory of `node`.
     pub fn start_trial_server(&mut self, node: &Node) -> Server {
-        let blocks = Passage::section("Rescuing keys").step(1).blocks();
-        let [copy, eventual_mode, raft_mode] = &blocks[..] else { panic!("{blocks:?}") };
+        self.make_scratch_copy(node);
+        self.start_on_scratch_copy(node)
+    }
 
+    /// Copies the saved directory of `node` to a new `SCRATCH`, and returns its path.
+    pub fn make_scratch_copy(&mut self, node: &Node) -> PathBuf {
         let scratch = self.new_name("scratch");
         self.set_word("SCRATCH", &scratch);
-        self.run(node, copy).success();
+
+        let blocks = Passage::section("Rescuing keys").step(1).blocks();
+        self.run(node, &blocks[0]).success();
+        self.path(&scratch)
+    }
+
+    /// Starts the trial server on the latest `SCRATCH`, in the mode of `node`.
+    pub fn start_on_scratch_copy(&self, node: &Node) -> Server {
+        let blocks = Passage::section("Rescuing keys").step(1).blocks();
+        let [_copy, eventual_mode, raft_mode] = &blocks[..] else { panic!("{blocks:?}") };
 
         let is_raft = node.options.iter().any(|option| option == "--raft");
-        self.start_server(node, if is_raft { raft_mode } else { eventual_mode })
+        let trial = self.start_server(node, if is_raft { raft_mode } else { eventual_mode });
+        wait_until_ready(&trial);
+        trial
     }
 
     /// Follows steps 2 to 5 of "Rescuing keys". `known` stands for what the application knows, and
-    /// decides which keys are copied or deleted. The values come only from `trial`.
+    /// decides which side is right. It supplies no value.
     pub fn rescue_keys(&mut self, trial: Server, live: &Node, known: &Ledger) {
         let procedure = Passage::section("Rescuing keys");
-        wait_until_ready(&trial);
-        wait_until_ready(live);
+        let trial_data = Ledger::read_from(&trial);
+        let live_data = Ledger::read_from(live);
 
         self.export_to_new_file(live, &procedure.step(2).block());
 
-        let compare = procedure.step(3).block();
-        wait_until("no error is printed", || self.run(live, &compare).stderr.is_empty());
-
-        let decision = procedure.step(4);
-        let mut keys = self.read_lines(&decision.code("rescue.keys"));
-        keys.retain(|key| known.value(key).is_some());
-        for key in self.read_lines(&decision.code("changed.keys")) {
-            if get(&trial, &key).as_deref() == known.value(&key) {
-                keys.push(key);
-            }
+        procedure.step(3).assert_says("delete there the keys that your application has removed");
+        for key in trial_data.keys_missing_in(known) {
+            key.delete_from(&trial);
         }
-        for key in self.read_lines(&decision.code("extra.keys")) {
-            if known.value(&key).is_none() {
-                let delete = format!("{} {key}", decision.code("DEL"));
-                wait_for_reply(live, &delete, 0);
+
+        let are_live_values_right = live_data.keys_changed_in(known).is_empty();
+        if are_live_values_right {
+            self.run(live, &procedure.step(4).block()).success();
+        } else {
+            procedure.step(4).assert_says("each key for which the cluster is right");
+            for key in trial_data.keys_changed_in(known) {
+                key.delete_from(&trial);
             }
         }
 
-        let list: String = keys.iter().map(|key| format!("{key}\n")).collect();
-        fs::write(self.path("rescue.keys"), list).unwrap();
         let copy = procedure.step(5).block();
-        wait_until("all are copied", || !self.run(live, &copy).success().contains("not copied"));
-    }
+        wait_until("the keys are copied", || self.run(live, &copy).code == Some(0));
 
-    fn read_lines(&self, name: &str) -> Vec<String> {
-        let text = fs::read_to_string(self.path(name)).unwrap();
-        text.lines().map(String::from).collect()
+        procedure.step(5).assert_says("if the cluster has missed a delete, repeat that");
+        for key in live_data.keys_missing_in(known) {
+            key.delete_from(live);
+        }
     }
 }
 

@@ -147,3 +147,43 @@ fn two_clusters_become_one_although_the_other_cannot_be_exported() {
 
     operator.check(&procedure.step(5), &[kept, returning], &ledger);
 }
+
+/// Two of three nodes lose their disks, and one of them creates a new cluster. The survivor has no
+/// leader, and has been down since before the last backup.
+#[test]
+#[ignore = "restarts a cluster twice"]
+fn two_clusters_become_one_although_the_survivor_is_alone_and_older_than_the_backup() {
+    let procedure = Passage::section("Two clusters");
+    let lost_majority = Passage::section("Losing a majority");
+    let mut operator = Operator::new();
+    let mut ledger = Ledger::default();
+    let [mut survivor, mut stray, mut lost] = start_raft_nodes();
+    ledger.write_batch(&survivor, "first");
+    survivor.stop();
+    ledger.write_batch(&stray, "second");
+    let backup = operator.back_up(&stray);
+    lost.wipe();
+    stray.wipe();
+
+    stray.seeds.clear();
+    stray.options = vec!["--raft".into(), FAST_ELECTIONS.into()];
+    stray.restart();
+    wait_until_ready(&stray);
+    survivor.restart();
+    wait_for_peers(&survivor, "most of the current data");
+    procedure.step(1).assert_says("most of the current data");
+
+    operator.save(&procedure.step(2), slice::from_mut(&mut stray));
+    procedure.step(2).assert_says("steps 1 to 7 of [Losing a majority]");
+    operator.save(&lost_majority.step(1), slice::from_mut(&mut survivor));
+    force_best_survivor(&mut operator, slice::from_mut(&mut survivor));
+
+    lost_majority.step(6).assert_says("your newest backup may have writes that it lacks");
+    let trial = operator.test_backup(&backup).expect("the backup is intact");
+    operator.rescue_keys(trial, &survivor, &ledger);
+
+    operator.empty(&procedure.step(3), slice::from_ref(&stray));
+    stray.seeds = vec![survivor.address()];
+    stray.restart();
+    operator.check(&procedure.step(5), &[survivor, stray], &ledger);
+}

@@ -1,4 +1,4 @@
-//! The steps on which the other procedures rely: saving a node, and rescuing keys from a copy.
+//! The steps on which the other procedures rely: saving a node, and trying again.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -47,33 +47,4 @@ fn saved_data_survives_an_incomplete_copy_and_a_second_attempt() {
     operator.try_again(slice::from_mut(&mut node));
     node.restart();
     ledger.wait_until_stored(&node);
-}
-
-/// The node is down when its keys are listed. If that counted as an empty list, the operator would
-/// copy every key of the backup over the newer values.
-#[test]
-fn deleted_keys_are_rescued_although_the_node_crashes_meanwhile() {
-    let procedure = Passage::section("Rescuing keys");
-    let mut operator = Operator::new();
-    let mut ledger = Ledger::default();
-    let mut node = Node::disk().start();
-    ledger.write_batch(&node, "first");
-    let backup = operator.back_up(&node);
-    ledger.write_batch(&node, "second");
-    node.connect().check("DEL first-3 first-4; SET first-5 mistake -> :2; +OK");
-
-    procedure.step(1).assert_says("[Testing a backup]");
-    let trial = operator.test_backup(&backup).expect("the backup is intact");
-
-    // A slip must not overwrite the only file that has the deleted keys.
-    operator.set_word("NEW", &backup);
-    assert_ne!(operator.run(&node, &procedure.step(2).block()).code, Some(0));
-
-    node.kill();
-    operator.run(&node, &procedure.step(3).block());
-    assert!(!operator.path("rescue.keys").exists());
-
-    node.restart();
-    operator.rescue_keys(trial, &node, &ledger);
-    operator.check(&procedure.step(6), &[node], &ledger);
 }
