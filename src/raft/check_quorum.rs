@@ -4,7 +4,8 @@
 //! clients would keep waiting instead of trying another node. So A steps down once it has had no
 //! *contact* with a majority for an election timeout. Two things count as contact with a peer:
 //!
-//! - **A reply,** for one election timeout. An idle leader thus steps down after two timeouts.
+//! - **A reply,** until it is an election timeout old. The leader then waits another timeout, so an
+//!   idle leader steps down two timeouts after the last replies.
 //! - **A request in flight,** if the peer lacks entries. A large entry or a slow fsync can take
 //!   longer than the election timeout, and a new leader would be no faster.
 //!
@@ -21,8 +22,9 @@
 //! - A slow follower can reach the limit too. Its restart loses one request, and a broken
 //!   connection while it catches up loses another. If the majority depends on that follower, this
 //!   can cause a needless election.
-//! - A state transfer starts again on each new connection, with small requests that get replies. If
-//!   that happens more often than every two election timeouts, the leader does not step down.
+//! - A [state transfer](super::state_transfer) starts again on each new connection, with small
+//!   requests that get replies. If those replies are less than two election timeouts apart, the
+//!   leader does not step down.
 
 use super::messages::AppendOutcome;
 use super::replica::Replica;
@@ -75,7 +77,7 @@ impl Replica {
             self.become_follower(self.term, None);
 
             // Campaign at once. A follower that still hears this node then learns from the pre-vote
-            // that there is no leader.
+            // (see `election.rs`) that there is no leader.
             self.timer.set_deadline(self.now_ms);
         }
     }

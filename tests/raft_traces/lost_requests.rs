@@ -24,7 +24,7 @@ fn a_leader_steps_down_one_timeout_after_it_has_lost_the_second_request() {
         fail_link_after(&mut cluster, LINK_TIMEOUT_MS);
     }
 
-    // Small packets get through, so the link reconnects at once. This takes a heartbeat interval.
+    // Small packets get through, so the link reconnects. `send` waits for a heartbeat interval.
     cluster.send(1, 3);
 
     assert!(cluster.run_timers(1, ELECTION_TIMEOUT_MS - 2 * HEARTBEAT_INTERVAL_MS).is_leader(1));
@@ -82,7 +82,8 @@ fn a_slow_transfer_causes_no_election_after_one_lost_request() {
     assert!(cluster.run_timers(1, SLOW_REPLY_MS).is_leader(1));
 }
 
-/// On each new connection, the follower rejects an AppendEntries and answers the first steps.
+/// On each new connection, the follower rejects an AppendEntries, and answers the transfer's first
+/// steps.
 #[test]
 fn the_small_replies_of_a_transfer_do_not_make_up_for_lost_requests() {
     let mut cluster = Cluster::with_lagging_follower();
@@ -97,8 +98,8 @@ fn the_small_replies_of_a_transfer_do_not_make_up_for_lost_requests() {
     assert!(!cluster.run_timers(1, 2 * ELECTION_TIMEOUT_MS).is_leader(1));
 }
 
-/// The manual states this limit for an election timeout above 2.5 s. Only its ratio to the link's
-/// timeout matters, so this trace shortens that one instead.
+/// A known weakness, which the manual states for an election timeout above 2.5 s. Only the ratio of
+/// the two timeouts matters, so this trace shortens the link's timeout instead.
 #[test]
 fn a_stuck_transfer_keeps_its_leader_if_it_restarts_within_two_election_timeouts() {
     let link_timeout_ms = 2 * ELECTION_TIMEOUT_MS - 2 * HEARTBEAT_INTERVAL_MS;

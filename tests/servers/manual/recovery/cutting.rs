@@ -20,8 +20,8 @@ fn a_cut_log_undoes_a_flush_in_raft_mode() {
     flush_and_undo_it(&mut start_raft_nodes(), "0000000001.raftlog");
 }
 
-/// The node crashes after the mistake, so `log`, which has the delete, is not its newest log. The
-/// application keeps writing.
+/// The node crashes after the mistake, and its restart begins a new log. So `log`, which has the
+/// delete, is not the newest. The application keeps writing.
 fn flush_and_undo_it(nodes: &mut [Node], log: &str) {
     let procedure = Passage::section("Cutting the log");
     let mut operator = Operator::new();
@@ -47,7 +47,7 @@ fn flush_and_undo_it(nodes: &mut [Node], log: &str) {
 
 /// Follows step 5 of "Cutting the log", until a trial server has the data from before the flush.
 fn find_best_cut(operator: &mut Operator, node: &Node, log: &str, before_flush: &Ledger) -> Server {
-    let rule = "Cut shorter if the delete had begun, and otherwise longer";
+    let rule = "Lower `BYTES` if the delete had begun, and otherwise raise it";
     Passage::section("Cutting the log").step(5).assert_says(rule);
 
     let saved_log = operator.path(&operator.saved_name(node)).join(log);
@@ -58,7 +58,8 @@ fn find_best_cut(operator: &mut Operator, node: &Node, log: &str, before_flush: 
         let length = too_short.midpoint(too_long);
         let trial = start_on_cut_log(operator, node, log, length);
 
-        // The last write before the flush has set this key to `last`.
+        // The last write before the flush has set this key to `last`. The first batch creates the
+        // key, and is too small a part of the log for the search to cut into it.
         let lacks_last_write = get(&trial, "latest").is_some_and(|batch| batch != "last");
         if lacks_last_write {
             too_short = length;
