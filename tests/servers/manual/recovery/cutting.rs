@@ -7,7 +7,7 @@ use super::ledger::Ledger;
 use super::operator::Operator;
 use super::page::Passage;
 use super::raft::start_raft_nodes;
-use crate::common::{Node, Server, get, wait_for_reply};
+use crate::common::{Node, Server, get, query, wait_for_reply};
 
 #[test]
 fn a_cut_log_undoes_a_flush_in_eventual_mode() {
@@ -84,7 +84,8 @@ fn start_on_cut_log(operator: &mut Operator, node: &Node, log: &str, length: u64
     operator.run(node, &procedure.step(3).block()).success();
 
     let trial = operator.start_on_scratch_copy(node);
-    operator.run(node, &procedure.step(4).block()).success();
+    let count = operator.run(node, &procedure.step(4).block().replace("PREFIX", "")).stdout;
+    assert_eq!(count.trim(), query(&trial, "DBSIZE"));
     trial
 }
 

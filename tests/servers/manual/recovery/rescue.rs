@@ -46,6 +46,9 @@ fn the_comparison_shows_changed_missing_and_extra_keys_and_selects_what_is_rescu
     let node = Node::memory().start();
     ledger.write_batch(&node, "first");
     let backup = operator.back_up(&node);
+
+    // The first of these writes changes only the expiry time, which the rescue must not undo.
+    ledger.set(&node, "#first", "#first");
     ledger.set(&node, "extra", "new");
     ledger.set(&node, "two\r\nlines\tfirst", "new");
     node.connect().check("DEL first-3; SET first-5 mistake -> :1; +OK");
@@ -67,11 +70,10 @@ fn the_comparison_shows_changed_missing_and_extra_keys_and_selects_what_is_rescu
     );
 
     operator.run(&node, &procedure.step(4).block()).success();
-    let unwanted = operator.run(&node, "grep -v first- unwanted.txt").success();
-    fs::write(operator.path("unwanted.txt"), unwanted).unwrap();
-    operator.run(&node, &procedure.step(5).block()).success();
+    operator.run(&node, &procedure.step(5).block().replace("user:", "first-")).success();
+    operator.run(&node, &procedure.step(6).block()).success();
 
-    procedure.step(5).assert_says("step 5 of [Rescuing keys]");
+    procedure.assert_says("step 5 of [Rescuing keys]");
     operator.run(&node, &Passage::section("Rescuing keys").step(5).block()).success();
     ledger.wait_until_stored(&node);
 }
