@@ -37,6 +37,22 @@ fn a_follower_has_entries_on_disk_before_it_acknowledges_them() {
     }
 }
 
+/// A heartbeat in flight does not count as contact. If it waited for a slow fsync of the commit
+/// marker, the leader would step down after each write.
+#[test]
+fn a_heartbeat_does_not_wait_for_the_commit_marker() {
+    let disk = ModelDisk::default();
+    let (node, _) = follower_of_node_2(&disk);
+    node.consensus.new_ticker().record_commit_index();
+    let operations_before = disk.operation_count();
+
+    let prev_log = EntryId { index: 1, term: FOLLOWER_TERM };
+    let heartbeat = append_request(FOLLOWER_TERM, prev_log, 1, &[]);
+
+    assert_eq!(node.append(&heartbeat).expect("accepted"), AppendOutcome::Accepted(1));
+    assert_eq!(disk.operation_count(), operations_before);
+}
+
 #[test]
 fn a_vote_is_on_disk_before_it_is_granted_with_any_fsync_policy() {
     for policy in [FsyncPolicy::Always, FsyncPolicy::Everysec, FsyncPolicy::Never] {
