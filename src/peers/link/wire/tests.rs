@@ -12,16 +12,21 @@ use crate::peers::identity::LinkId;
 
 const FIRST_PAGE: BucketCursor = BucketCursor { shard: 0, bucket: 0, after: None };
 
-/// Runs `test` on a connection to a peer whose replies have these lengths, in order.
-fn with_peer(reply_lengths: &[usize], test: impl FnOnce(PeerConnection)) {
+/// Returns a new connection, and the peer's end of it.
+fn connect(mut configuration: Configuration) -> (PeerConnection, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     let handle = Arc::new(PeerHandle::new(LinkId(1), &address));
-    let mut configuration = Configuration::default();
     configuration.limits.link_reply_timeout = Duration::from_secs(30);
 
     let connection = PeerConnection::open(&address, &handle, &configuration).expect("connected");
     let (stream, _) = listener.accept().expect("accepted");
+    (connection, stream)
+}
+
+/// Runs `test` on a connection to a peer whose replies have these lengths, in order.
+fn with_peer(reply_lengths: &[usize], test: impl FnOnce(PeerConnection)) {
+    let (connection, stream) = connect(Configuration::default());
     thread::scope(|scope| {
         scope.spawn(|| serve(&stream, reply_lengths));
         test(connection);
@@ -91,4 +96,27 @@ fn replies_are_read_while_requests_are_still_being_written() {
         let replies = connection.exchange(&requests).expect("the peer replies");
         assert_eq!(numbers_of(replies), Vec::from_iter(0..REQUESTS));
     });
+}
+
+/// The request has stalled between the first two lines, and has moved again before the third.
+#[test]
+fn a_repeated_progress_line_restarts_the_timeout_only_in_eventual_mode() {
+    for (is_raft, expected) in [(false, [true, true, true]), (true, [true, false, true])] {
+        let mut configuration = Configuration::default();
+        configuration.raft.is_on = is_raft;
+        let (mut connection, mut peer) = connect(configuration);
+        let requests = [PeerRequest::Merge(Vec::new())];
+        let mut replies = Replies::new(&requests);
+        peer.write_all(b"+100\r\n+100\r\n+200\r\n").expect("written");
+
+        for should_restart in expected {
+            let earlier = Instant::now() - Duration::from_secs(1);
+            connection.reader.get_mut().last_progress = earlier;
+
+            connection.read_reply_or_progress(&mut replies).expect("a progress line");
+
+            let has_restarted = connection.reader.get_ref().last_progress > earlier;
+            assert_eq!(has_restarted, should_restart, "Raft mode: {is_raft}");
+        }
+    }
 }
