@@ -109,3 +109,22 @@ impl Replica {
         progress.last_reply_ms.is_some_and(|at_ms| self.is_within_election_timeout(at_ms))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_accepted_request_resets_the_count() {
+        use AppendOutcome::{Accepted, Conflict, Installing, StaleTerm};
+        let mut lost_requests = LostRequests { count: LOST_REQUESTS_LIMIT };
+
+        for outcome in [Conflict(1), Installing, StaleTerm] {
+            lost_requests.record_reply(outcome);
+            assert!(!lost_requests.is_below_limit(), "{outcome:?}");
+        }
+
+        lost_requests.record_reply(Accepted(1));
+        assert!(lost_requests.is_below_limit());
+    }
+}

@@ -56,6 +56,39 @@ fn single_lost_requests_to_a_slow_follower_cause_no_election() {
     }
 }
 
+/// Otherwise the broken connections of an idle cluster would add up.
+#[test]
+fn one_accepted_heartbeat_makes_up_for_all_lost_requests() {
+    let mut cluster = Cluster::with_leader(3);
+    for _ in 0..3 {
+        cluster.send(1, 3);
+        fail_link_after(&mut cluster, 0);
+    }
+
+    cluster.append(1, 3);
+
+    cluster.put(1, "large").send(1, 3);
+    fail_link_after(&mut cluster, LINK_TIMEOUT_MS);
+    let request = cluster.send(1, 3);
+    assert_slow_request_commits(&mut cluster, &request);
+}
+
+/// Here node 2 goes down only after the link to node 3 has been broken for a long time.
+#[test]
+fn the_count_of_lost_requests_does_not_wrap_around() {
+    let mut cluster = Cluster::with_leader(3);
+    cluster.put(1, "large");
+    for _ in 0..=u8::MAX {
+        cluster.append(1, 2).send(1, 3);
+        fail_link_after(&mut cluster, HEARTBEAT_INTERVAL_MS);
+    }
+
+    cluster.send(1, 3);
+
+    assert!(cluster.is_leader(1));
+    assert!(!cluster.run_timers(1, 2 * ELECTION_TIMEOUT_MS).is_leader(1));
+}
+
 /// A follower that restarts refuses many connections, and may then be slow to catch up.
 #[test]
 fn failed_connects_are_not_lost_requests() {

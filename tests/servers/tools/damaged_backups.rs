@@ -2,9 +2,11 @@
 //! format can be restored, and a value that fails its checksum is never written.
 
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::datasets::restore;
-use super::unexpected_replies::{CLOSE, start_mock};
+use super::unexpected_replies::{CLOSE, encode_bulk, start_mock, start_mock_with};
 use crate::common::{
     Output, Server, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
 };
@@ -147,6 +149,22 @@ fn a_fault_of_the_backup_does_not_hide_a_failure_of_its_last_batch() {
             output.expect(1, "", &message);
         }
     }
+
+    let output = restore_file(start_evicting_mock(), "--salvage", &incomplete);
+    output.expect(1, "", "…evicted 1 key…Keys that were already restored remain…");
+}
+
+/// Starts a mock of a full Redis, which evicts a key for each `SET`.
+fn start_evicting_mock() -> u16 {
+    let evictions = Arc::new(AtomicU64::new(0));
+    start_mock_with(move |request| {
+        if request.starts_with("SET") {
+            evictions.fetch_add(1, Ordering::Relaxed);
+        }
+
+        let info = format!("run_id:1\nevicted_keys:{}", evictions.load(Ordering::Relaxed));
+        request.starts_with("INFO").then(|| encode_bulk(&info))
+    })
 }
 
 #[test]
