@@ -44,6 +44,8 @@ fn a_heartbeat_does_not_wait_for_the_commit_marker() {
     let disk = ModelDisk::default();
     let (node, _) = follower_of_node_2(&disk);
     node.consensus.new_ticker().record_commit_index();
+    let wal = node.consensus.driver.wal();
+    assert!(wal.end() > wal.persisted_position(), "no marker is waiting for the disk");
     let operations_before = disk.operation_count();
 
     let prev_log = EntryId { index: 1, term: FOLLOWER_TERM };
