@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests a program against the exercises in src/book/exercises.md:
+# Tests a program against the exercises in src/book/branches/exercises.md:
 #
 #     tests/judge.sh COMMAND …                run steps 1 to 11, until one fails
 #     tests/judge.sh --sharding COMMAND …     run the second track, steps 12 and 13
@@ -25,7 +25,7 @@ done
 
 root=$(CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd) || cannot_run "failed to find its files"
 judge=$root/target/judge
-sources=("$root/tests/exercises" "$root/tests/linearizability/checker" "$root/src/book/exercises.md")
+sources=("$root/tests/exercises" "$root/tests/linearizability/checker" "$root/src/book/branches/exercises.md")
 
 compile_judge() {
     # rustup installs rustc here, but the directory is not in PATH until the next login.

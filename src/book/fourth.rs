@@ -1,5 +1,5 @@
 //! A sharded key-value store in one file, with quorum reads and writes. Read `first.rs` before it.
-//! `fourth.md` has a reading order and experiments.
+//! `branches/fourth.md` has a reading order and experiments.
 //!
 //! In the other stores, every node holds every key, so the data must fit on one machine. Here each
 //! key is stored on only N = 3 nodes, its *owners*. This is *sharding*. Every node can compute a
@@ -385,7 +385,7 @@ impl Node {
         self.storage.lock().unwrap().observe_timestamp(newest.timestamp);
 
         // Repair in the background, so that the client need not wait for the slowest owner. The
-        // price is that the next read may return an older value than this one: see `fourth.md`.
+        // price is that the next read may return an older value: see `branches/fourth.md`.
         let node = Arc::clone(self);
         let key = key.to_string();
         thread::spawn(move || {
@@ -417,7 +417,7 @@ impl Node {
         let owners = self.ring.owners(key);
 
         // If the coordinator is an owner itself, it needs no network for its own reply. That reply
-        // is always the first, which makes the experiments in `fourth.md` repeatable.
+        // is always the first, so the experiments in `branches/fourth.md` are repeatable.
         if owners.contains(&self.address)
             && let Ok(reply) = self.ask_owner(self.address, request)
         {
@@ -561,7 +561,7 @@ fn compare_placements(node_count: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the addresses of a cluster like the one in `fourth.md`, from port 9000 upwards.
+/// Returns the addresses of a cluster like the one in `branches/fourth.md`, from port 9000 upwards.
 fn local_addresses(node_count: u16) -> BTreeSet<SocketAddr> {
     (0..node_count).map(|index| SocketAddr::from(([127, 0, 0, 1], 9000 + index))).collect()
 }

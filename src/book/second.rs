@@ -1,5 +1,5 @@
 //! An eventually consistent key-value store in one file. It fixes five of the six flaws of
-//! `first.rs`, so read that file first. Chapter 4 of the book, `second.md`, has experiments and a
+//! `first.rs`, so read that file first. `chapters/04_making_copies_agree.md` has experiments and a
 //! reading order.
 //!
 //! One client writes `red` on node A while another writes `blue` to the same key on node B. Each

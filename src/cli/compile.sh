@@ -13,7 +13,7 @@ if [ -x "$binary" ] && [ -e "$stamp" ]; then
     advice="Correct the errors above, and try again"
 else
     echo "Compiling kvstore. The first build takes one to three minutes. While you wait," \
-        "read src/book/copies.md, the first chapter of the course" >&2
+        "read src/book/chapters/01_why_keep_copies.md, the first chapter of the course" >&2
     advice="It needs Rust 1.89 or later (https://rustup.rs) and a C linker"
     advice="$advice (apt install build-essential; on macOS, xcode-select --install)"
 fi

@@ -82,7 +82,7 @@ fn the_table_of_a_leaders_stop_matches_the_code() {
 
 #[test]
 fn the_tour_recommends_the_raft_files_of_those_tables() {
-    let tour = read("src/book/tour/more_raft.md");
+    let tour = read("src/book/branches/tour/more_raft.md");
     let (_, last_section) = tour.split_once("## Files to read whole").expect("a reading list");
     let (reading_list, _) = last_section.split_once("\n---\n").expect("a footer");
 

@@ -14,10 +14,10 @@ use crate::tour::find_mismatch;
 
 /// The number and the page of each chapter.
 const PAGES: [(usize, &str); 4] = [
-    (10, "src/book/practical_raft.md"),
-    (11, "src/book/read_index.md"),
-    (12, "src/book/pre_vote.md"),
-    (13, "src/book/snapshots.md"),
+    (10, "src/book/chapters/10_group_commit.md"),
+    (11, "src/book/chapters/11_reading_without_the_log.md"),
+    (12, "src/book/chapters/12_keeping_a_good_leader.md"),
+    (13, "src/book/chapters/13_snapshots.md"),
 ];
 
 struct Chapter {

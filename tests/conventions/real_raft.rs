@@ -1,4 +1,5 @@
-//! Checks that the answers in `real_raft.md` and `raft_rules.md` are true.
+//! Checks that the answers in `chapters/16_raft_by_example.md` and
+//! `chapters/17_find_and_break_the_rules.md` are true.
 //!
 //! The first page quotes scripts. The second tells its reader to change a line of the real Raft,
 //! and shows how a script then fails. Trying that takes a build, which `.ci/mutants` does for every
@@ -8,8 +9,8 @@
 use crate::function_body;
 use crate::sources::read;
 
-const SCRIPTS_PAGE: &str = "src/book/real_raft.md";
-const RULES_PAGE: &str = "src/book/raft_rules.md";
+const SCRIPTS_PAGE: &str = "src/book/chapters/16_raft_by_example.md";
+const RULES_PAGE: &str = "src/book/chapters/17_find_and_break_the_rules.md";
 
 /// Returns the text between the first `start` and the next `end`.
 #[track_caller]

@@ -12,20 +12,28 @@ use std::path::PathBuf;
 
 use crate::function_body;
 use crate::sources::{
-    find_files, is_identifier_char, is_test_file, read, relative_path, significant_lines,
+    find_files, is_identifier_char, is_test_file, read, relative_path, repository,
+    significant_lines,
 };
 
 const OMISSION: &str = "// …";
 
+/// The chapters of the route that belong to the tour.
+const TOUR_CHAPTERS: [&str; 3] = [
+    "src/book/chapters/14_a_write_on_one_node.md",
+    "src/book/chapters/15_a_write_reaches_a_peer.md",
+    "src/book/chapters/18_a_write_a_read_and_a_failover.md",
+];
+
 /// The lessons that quote their single-file stores, each with the file that solves its task.
 const LESSONS: [(&str, &str); 7] = [
-    ("src/book/first.md", "src/book/patches/tasks/3-solution.patch"),
-    ("src/book/second.md", "src/book/patches/4-tombstones.patch"),
-    ("src/book/merging.md", "src/book/patches/tasks/5-solution.patch"),
-    ("src/book/third.md", "src/book/third.rs"),
-    ("src/book/raft_log.md", "src/book/third.rs"),
-    ("src/book/raft_crash.md", "src/book/third.rs"),
-    ("src/book/raft_clients.md", "src/book/patches/sessions.patch"),
+    ("src/book/chapters/03_first_store.md", "src/book/patches/tasks/3-solution.patch"),
+    ("src/book/chapters/04_making_copies_agree.md", "src/book/patches/4-tombstones.patch"),
+    ("src/book/chapters/05_what_merging_cannot_do.md", "src/book/patches/tasks/5-solution.patch"),
+    ("src/book/chapters/06_electing_a_leader.md", "src/book/third.rs"),
+    ("src/book/chapters/07_copying_the_log.md", "src/book/third.rs"),
+    ("src/book/chapters/08_surviving_a_crash.md", "src/book/third.rs"),
+    ("src/book/chapters/09_what_a_client_sees.md", "src/book/patches/sessions.patch"),
 ];
 
 /// A `rust` block of the tour or of a lesson.
@@ -104,8 +112,8 @@ fn skip_past<'l, 'p>(lines: &'l [&'l str], passage: &[&'p str]) -> Result<&'l [&
 }
 
 fn tour_pages() -> Vec<PathBuf> {
-    let mut pages = find_files("src/book", &[".md"]);
-    pages.retain(|page| relative_path(page).starts_with("src/book/tour"));
+    let mut pages = find_files("src/book/branches/tour", &[".md"]);
+    pages.extend(TOUR_CHAPTERS.map(|page| repository().join(page)));
     pages.sort();
     pages
 }

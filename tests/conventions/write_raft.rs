@@ -5,7 +5,7 @@ use crate::sources::read;
 /// A failing stage points to the section that is named after the violated property.
 #[test]
 fn the_page_explains_each_property_and_has_hints_for_it() {
-    let page = read("src/book/write_raft.md");
+    let page = read("src/book/branches/write_raft.md");
     let simulation = read("src/book/simulation.rs");
 
     let mut properties = vec!["Progress"];

@@ -25,10 +25,10 @@ fn join_lines(text: &str) -> String {
 #[ignore = "reads the chapters as text, which a reader's note can change"]
 fn the_judge_quotes_the_promises_of_a_task_from_its_chapter() {
     for (file, page) in [
-        ("restarts.rs", "first.md"),
-        ("tombstones.rs", "second.md"),
-        ("numbers.rs", "merging.md"),
-        ("sessions.rs", "raft_clients.md"),
+        ("restarts.rs", "chapters/03_first_store.md"),
+        ("tombstones.rs", "chapters/04_making_copies_agree.md"),
+        ("numbers.rs", "chapters/05_what_merging_cannot_do.md"),
+        ("sessions.rs", "chapters/09_what_a_client_sees.md"),
     ] {
         let path = repository().join("tests/exercises/your_turn").join(file);
         let source = fs::read_to_string(path).expect(file);

@@ -26,10 +26,10 @@ impl Mistake {
     }
 }
 
-/// Returns the mistakes in `raft_clients.md`, which has a `diff` block for each.
+/// Returns the mistakes in `chapters/09_what_a_client_sees.md`, which has a `diff` block for each.
 fn read_mistakes_for_third_store() -> Vec<Mistake> {
     let mut mistakes = Vec::new();
-    for block in read_book_file("raft_clients.md").split("```diff\n").skip(1) {
+    for block in read_book_file("chapters/09_what_a_client_sees.md").split("```diff\n").skip(1) {
         let lines: Vec<&str> = block.lines().collect();
         let correct = lines[0].strip_prefix('-').expect("a line to remove");
         let wrong = lines[1].strip_prefix('+').expect("a line to add");
@@ -38,9 +38,9 @@ fn read_mistakes_for_third_store() -> Vec<Mistake> {
     mistakes
 }
 
-/// Returns the mistakes in `fourth.md`, which has a row of a table for each.
+/// Returns the mistakes in `branches/fourth.md`, which has a row of a table for each.
 fn read_mistakes_for_fourth_store() -> Vec<Mistake> {
-    let page = read_book_file("fourth.md");
+    let page = read_book_file("branches/fourth.md");
     let (_, table) = page.split_once("| in | instead of | write |").expect("a table of mistakes");
 
     let mut mistakes = Vec::new();
@@ -70,7 +70,8 @@ fn the_mistakes_on_the_pages_match_the_source() {
     }
 }
 
-/// For each row of the table in `fourth.md`, the step that finds it and the promise that breaks.
+/// For each row of the table in `branches/fourth.md`, the step that finds it and the promise that
+/// breaks.
 const FOURTH_MISTAKES: [(usize, &str); 5] = [
     (12, "No node stores more"),
     (12, "Every key can be read"),
@@ -95,8 +96,9 @@ fn the_judge_finds_each_mistake_in_the_fourth_store() {
     });
 }
 
-/// `mistakes.rs` has the consensus track find both mistakes in `raft_clients.md`. The main track
-/// finds the first too, and its report must show the fault that led to the wrong replies.
+/// `mistakes.rs` has the consensus track find both mistakes in `chapters/09_what_a_client_sees.md`.
+/// The main track finds the first too, and its report must show the fault that led to the wrong
+/// replies.
 #[test]
 #[ignore = "takes half a minute"]
 fn the_judge_finds_a_third_store_that_commits_without_a_majority() {

@@ -1,5 +1,5 @@
-//! Keeps the table in `simulation.md` true: which of the judge and the simulation finds each
-//! mistake in `src/book/patches/mistakes/`. This also shows that both tools are able to fail a
+//! Keeps the table in `branches/simulation.md` true: which of the judge and the simulation finds
+//! each mistake in `src/book/patches/mistakes/`. This also shows that both tools are able to fail a
 //! store.
 //!
 //! Where the table says that the judge passes a mistake, nothing is asserted. With unlucky timing,
@@ -37,7 +37,7 @@ impl Mistake {
 }
 
 fn read_table() -> Vec<Mistake> {
-    let page = read_book_file("simulation.md");
+    let page = read_book_file("branches/simulation.md");
     let (_, table) = page.split_once("| the judge | the simulation |").expect("the table");
 
     let mut mistakes = Vec::new();

@@ -76,7 +76,7 @@ enum Store {
 impl Store {
     fn expected_verdict(self, step: usize) -> Expected {
         match self {
-            // The first store fails for the reasons that `first.md` demonstrates.
+            // The first store fails for the reasons that `chapters/03_first_store.md` demonstrates.
             Store::First => match step {
                 1 | 2 => Expected::Pass,
                 3 => Expected::Fail("A value has"),

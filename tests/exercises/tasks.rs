@@ -20,17 +20,17 @@ type Chapter = u32;
 
 /// Each task's chapter, its store, and the page that shows how its starting point fails.
 const TASKS: [(Chapter, &str, &str); 11] = [
-    (3, "first.rs", "first.md"),
-    (4, "first.rs", "second.md"),
-    (5, "second.rs", "merging.md"),
-    (6, "third.rs", "third.md"),
-    (7, "third.rs", "raft_log.md"),
-    (8, "third.rs", "raft_crash.md"),
-    (9, "third.rs", "raft_clients.md"),
-    (10, "third.rs", "practical_raft.md"),
-    (11, "third.rs", "read_index.md"),
-    (12, "third.rs", "pre_vote.md"),
-    (13, "third.rs", "snapshots.md"),
+    (3, "first.rs", "chapters/03_first_store.md"),
+    (4, "first.rs", "chapters/04_making_copies_agree.md"),
+    (5, "second.rs", "chapters/05_what_merging_cannot_do.md"),
+    (6, "third.rs", "chapters/06_electing_a_leader.md"),
+    (7, "third.rs", "chapters/07_copying_the_log.md"),
+    (8, "third.rs", "chapters/08_surviving_a_crash.md"),
+    (9, "third.rs", "chapters/09_what_a_client_sees.md"),
+    (10, "third.rs", "chapters/10_group_commit.md"),
+    (11, "third.rs", "chapters/11_reading_without_the_log.md"),
+    (12, "third.rs", "chapters/12_keeping_a_good_leader.md"),
+    (13, "third.rs", "chapters/13_snapshots.md"),
 ];
 
 const PATCH_OF_TASK_6: &str = "src/book/patches/tasks/6.patch";

@@ -9,7 +9,7 @@ use crate::transcript::{Detail, Event, format_table};
 pub type Verdict = Result<(), BrokenPromise>;
 
 /// A property that the judge checks. Those of the numbered steps have a row in the table of hints
-/// in `exercises.md`.
+/// in `branches/exercises.md`.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Promise {
     Listens,

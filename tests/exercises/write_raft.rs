@@ -1,4 +1,4 @@
-//! The exercise in `write_raft.md` works as its page says.
+//! The exercise in `branches/write_raft.md` works as its page says.
 //!
 //! Each test plays a learner in a checkout of its own. To fill a gap, it copies the method from
 //! `third.rs`, or from a variant of that file with a mistake or with other correct choices.
@@ -92,7 +92,7 @@ impl Learner {
 
 /// Reads the last column of the page's table of stages.
 fn gaps_of_stage(stage: usize) -> Vec<String> {
-    let page = read_book_file("write_raft.md");
+    let page = read_book_file("branches/write_raft.md");
     let row = page.lines().find(|line| line.starts_with(&format!("| {stage} | "))).unwrap();
     let (_, gaps) = row.rsplit_once(" | ").unwrap();
     gaps.split('`').skip(1).step_by(2).map(String::from).collect()
@@ -467,7 +467,7 @@ fn the_last_two_stages_find_mistakes_that_the_stage_before_cannot() {
 fn the_story_on_the_page_is_that_of_a_node_that_votes_twice() {
     let patch = "src/book/patches/mistakes/6-two-votes.patch";
     require!(can_patch("third.rs", &[patch]));
-    let page = read_book_file("write_raft.md");
+    let page = read_book_file("branches/write_raft.md");
     let (_, rest) = page.split_once("```text\n").unwrap();
     let (story, _) = rest.split_once("```").unwrap();
 

@@ -1,4 +1,4 @@
-//! The demands of "Your turn" in `practical_raft.md`. Reading on gives the solution away.
+//! The demands of "Your turn" in `chapters/10_group_commit.md`. Reading on gives the solution away.
 //!
 //! The simulated disk takes no time. But it knows how much of each file is synced, and every method
 //! of `Replica` runs with the mutex held. So if a method raises that length, `propose` has to wait.

@@ -1,4 +1,4 @@
-//! The demands of "Your turn" in `snapshots.md`.
+//! The demands of "Your turn" in `chapters/13_snapshots.md`.
 //!
 //! The simulation calls `compact` itself, and does not mind if nothing happens. Here, the logs grow
 //! until the store's own ticker must compact them. The requests include `INCR`, which shows an

@@ -1,4 +1,5 @@
-//! The demands of "Your turn" in `third.md`. Reading on gives the solution away.
+//! The demands of "Your turn" in `chapters/06_electing_a_leader.md`. Reading on gives the solution
+//! away.
 //!
 //! The simulation checks that a term has one leader, and that a majority is enough to win.
 

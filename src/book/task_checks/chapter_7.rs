@@ -1,4 +1,5 @@
-//! The demands of "Your turn" in `raft_log.md`. Reading on gives the solution away.
+//! The demands of "Your turn" in `chapters/07_copying_the_log.md`. Reading on gives the solution
+//! away.
 //!
 //! The simulation checks the timer, and that a node neither reports nor applies too much. It does
 //! not mind a node that does too little, as long as a later AppendEntries makes up for that.

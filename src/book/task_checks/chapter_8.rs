@@ -1,4 +1,4 @@
-//! The demands of "Your turn" in `raft_crash.md`.
+//! The demands of "Your turn" in `chapters/08_surviving_a_crash.md`.
 //!
 //! This store saves each change at once. So a node must be the same before and after a restart,
 //! whatever the format of its file.

@@ -30,7 +30,7 @@ use crate::web::page::page_response;
 
 const TEMPLATE: &str = include_str!("page/page.html");
 
-const NEXT_LESSON: &str = include_str!("../../book/first.md");
+const NEXT_LESSON: &str = include_str!("../../book/chapters/03_first_store.md");
 
 const STYLE: &str = concat!(
     include_str!("page/style.css"),

@@ -21,8 +21,12 @@ use crate::common::{
 };
 
 /// The page of each step, in `src/book/`.
-pub const CHAPTERS: [&str; 4] =
-    ["practical_raft.md", "read_index.md", "pre_vote.md", "snapshots.md"];
+pub const CHAPTERS: [&str; 4] = [
+    "chapters/10_group_commit.md",
+    "chapters/11_reading_without_the_log.md",
+    "chapters/12_keeping_a_good_leader.md",
+    "chapters/13_snapshots.md",
+];
 
 const STEPS: [usize; CHAPTERS.len()] = [1, 2, 3, 4];
 const LAST_STEP: usize = STEPS.len();

@@ -401,7 +401,7 @@ fn check_end_of_labs(browser: &Browser) {
     press_guide_button(browser, "See the summary");
     browser.wait_until("byId('next-lesson').checkVisibility()");
     assert_has(browser.text("#next-lesson"), "src/book/build.sh --open");
-    assert_has(browser.text("#next-lesson"), "src/book/copies.md");
+    assert_has(browser.text("#next-lesson"), "src/book/chapters/01_why_keep_copies.md");
     assert_fits_without_scrolling(browser);
     assert_eq!(browser.eval("byId('guide-points').children.length"), 1, "one lab was done");
 

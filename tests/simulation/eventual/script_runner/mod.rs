@@ -299,7 +299,7 @@ fn every_script_is_run_and_is_in_the_index() {
 /// `.ci/mutants` checks the other half: that the script prints this recording with the planted bug.
 #[test]
 fn the_tour_shows_the_recorded_run_in_which_a_deleted_key_comes_back() {
-    let tour = include_str!("../../../../src/book/tour/repair.md");
+    let tour = include_str!("../../../../src/book/branches/tour/repair.md");
     let recording = include_str!("../../../mutants/eventual/gc-skips-stable-watermark.output");
 
     assert!(tour.contains(&format!("```text\n{recording}```")), "the tour must show:\n{recording}");
