@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::datasets::restore;
 use super::unexpected_replies::{CLOSE, encode_bulk, start_mock, start_mock_with};
 use crate::common::{
-    Output, Server, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
+    Output, Server, assert_has, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
 };
 
 /// What `84c0885` exported from a node that had the data of [`SET_SAMPLE_DATA`].
@@ -145,8 +145,8 @@ fn a_fault_of_the_backup_does_not_hide_a_failure_of_its_last_batch() {
         for faulty in [truncated, &incomplete] {
             let output = restore_file(start_mock(&[("SET", reply)]), "--salvage", faulty);
 
-            let message = format!("…{cause}…the backup is…Keys that were already restored remain…");
-            output.expect(1, "", &message);
+            output.expect(1, "", "keys written: 0 …Keys that were already restored remain…");
+            assert_has(&output.stderr, cause);
         }
     }
 
