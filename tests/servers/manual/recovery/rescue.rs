@@ -71,6 +71,10 @@ fn the_comparison_shows_changed_missing_and_extra_keys_and_selects_what_is_rescu
 
     operator.run(&node, &procedure.step(4).block()).success();
     operator.run(&node, &procedure.step(5).block().replace("user:", "first-")).success();
+
+    // Some editors save a file without its final newline.
+    let unwanted = fs::read_to_string(operator.path("unwanted.txt")).unwrap();
+    fs::write(operator.path("unwanted.txt"), unwanted.trim_end()).unwrap();
     operator.run(&node, &procedure.step(6).block()).success();
 
     procedure.assert_says("step 5 of [Rescuing keys]");
