@@ -1,13 +1,17 @@
 //! A mistaken `FLUSHALL` has removed writes that no backup has.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, SECOND_DATABASE};
 use super::operator::Operator;
 use super::page::Passage;
 use super::raft::start_raft_nodes;
-use crate::common::{Node, Server, get, query, wait_for_reply};
+use crate::common::{Node, Server, wait_for_reply};
+
+/// The search ends when the neighbouring cuts are this close, which is less than one record.
+const PRECISION_BYTES: u64 = 10;
 
 #[test]
 fn a_cut_log_undoes_a_flush_in_eventual_mode() {
@@ -17,7 +21,12 @@ fn a_cut_log_undoes_a_flush_in_eventual_mode() {
 #[test]
 #[ignore = "waits for an election after each cut"]
 fn a_cut_log_undoes_a_flush_in_raft_mode() {
-    flush_and_undo_it(&mut start_raft_nodes(), "0000000001.raftlog");
+    // With only two nodes running, each stores a write before it is acknowledged. With three, the
+    // saved node could lag, and miss the flush or store it in one frame with the previous write.
+    let mut nodes = start_raft_nodes();
+    nodes[2].kill();
+
+    flush_and_undo_it(&mut nodes[..2], "0000000001.raftlog");
 }
 
 /// The node crashes after the mistake, and its restart begins a new log. So `log`, which has the
@@ -38,41 +47,63 @@ fn flush_and_undo_it(nodes: &mut [Node], log: &str) {
 
     operator.save(&procedure.step(1), &mut nodes[..1]);
     nodes[0].restart();
-    let trial = find_best_cut(&mut operator, &nodes[0], log, &before_flush);
+    let length = find_best_cut(&mut operator, &nodes[0], log);
+    let trial = start_on_cut_log(&mut operator, &nodes[0], log, length);
+    before_flush.wait_until_stored(&trial);
 
     procedure.step(6).assert_says("step 2 of [Rescuing keys]");
     operator.rescue_keys(trial, &nodes[0], &ledger);
     operator.check(&Passage::section("Rescuing keys").step(6), nodes, &ledger);
 }
 
-/// Follows step 5 of "Cutting the log", until a trial server has the data from before the flush.
-fn find_best_cut(operator: &mut Operator, node: &Node, log: &str, before_flush: &Ledger) -> Server {
-    let rule = "Lower `BYTES` if the delete had begun, and otherwise raise it";
-    Passage::section("Cutting the log").step(5).assert_says(rule);
+/// Follows step 5 of "Cutting the log", and returns the greatest length before the flush. Like an
+/// operator, this sees only the counts, and does not know what the data should be.
+fn find_best_cut(operator: &mut Operator, node: &Node, log: &str) -> u64 {
+    let search = Passage::section("Cutting the log").step(5);
+    search.assert_says("try each tenth of the size");
+    search.assert_says("Try the two lengths halfway to its neighbours");
+    search.assert_says(&format!("at most {PRECISION_BYTES} bytes away"));
 
     let saved_log = operator.path(&operator.saved_name(node)).join(log);
-    let mut too_short: u64 = 0;
-    let mut too_long = fs::metadata(saved_log).unwrap().len();
+    let size = fs::metadata(saved_log).unwrap().len();
+    let mut untried: Vec<u64> = (1..=10).map(|tenths| size * tenths / 10).collect();
+    let mut counts = BTreeMap::from([(0, 0)]);
 
-    while too_short + 1 < too_long {
-        let length = too_short.midpoint(too_long);
-        let trial = start_on_cut_log(operator, node, log, length);
-
-        // The last write before the flush has set this key to `last`. The first batch creates the
-        // key, and is too small a part of the log for the search to cut into it.
-        let lacks_last_write = get(&trial, "latest").is_some_and(|batch| batch != "last");
-        if lacks_last_write {
-            too_short = length;
-        } else if before_flush.keys_missing_in(&Ledger::read_from(&trial)).is_empty() {
-            return trial;
-        } else {
-            too_long = length;
+    loop {
+        for length in untried {
+            let _trial = start_on_cut_log(operator, node, log, length);
+            counts.insert(length, count_trial_keys(operator, node));
         }
+
+        // Each batch adds keys, so the fall begins after the last of the highest counts.
+        let (&best, _) = counts.iter().max_by_key(|&(length, count)| (count, length)).unwrap();
+        let (&shorter, _) = counts.range(..best).next_back().expect("some cut has keys");
+        let (&longer, _) = counts.range(best + 1..).next().expect("the whole log has the flush");
+
+        let is_precise = best - shorter <= PRECISION_BYTES && longer - best <= PRECISION_BYTES;
+        if is_precise {
+            return best;
+        }
+        untried = vec![shorter.midpoint(best), best.midpoint(longer)];
     }
-    panic!("no length of {log} gives the data from before the flush");
 }
 
-/// Follows steps 2 to 4 of "Cutting the log".
+/// Counts the trial server's keys with the command in step 4 of "Cutting the log".
+fn count_trial_keys(operator: &Operator, node: &Node) -> usize {
+    let step = Passage::section("Cutting the log").step(4);
+    step.assert_says("add up their counts");
+
+    let mut total = 0;
+    for database in [0, SECOND_DATABASE] {
+        let client = format!("kvstore client -n {database}");
+        let command = step.block().replace("PREFIX", "").replace("kvstore client", &client);
+        let count: usize = operator.run(node, &command).stdout.trim().parse().unwrap();
+        total += count;
+    }
+    total
+}
+
+/// Follows steps 2 and 3 of "Cutting the log", and starts the trial server.
 fn start_on_cut_log(operator: &mut Operator, node: &Node, log: &str, length: u64) -> Server {
     let procedure = Passage::section("Cutting the log");
 
@@ -83,10 +114,7 @@ fn start_on_cut_log(operator: &mut Operator, node: &Node, log: &str, length: u64
     operator.set_word("BYTES", &length.to_string());
     operator.run(node, &procedure.step(3).block()).success();
 
-    let trial = operator.start_on_scratch_copy(node);
-    let count = operator.run(node, &procedure.step(4).block().replace("PREFIX", "")).stdout;
-    assert_eq!(count.trim(), query(&trial, "DBSIZE"));
-    trial
+    operator.start_on_scratch_copy(node)
 }
 
 fn remove_logs_after(log: &Path) {
