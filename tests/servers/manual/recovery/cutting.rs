@@ -71,8 +71,8 @@ fn find_best_cut(operator: &mut Operator, node: &Node, log: &str) -> u64 {
 
     loop {
         for length in untried {
-            let _trial = start_on_cut_log(operator, node, log, length);
-            counts.insert(length, count_trial_keys(operator, node));
+            let trial = start_on_cut_log(operator, node, log, length);
+            counts.insert(length, count_trial_keys(operator, node, &trial));
         }
 
         // Each batch adds keys, so the fall begins after the last of the highest counts.
@@ -89,7 +89,7 @@ fn find_best_cut(operator: &mut Operator, node: &Node, log: &str) -> u64 {
 }
 
 /// Counts the trial server's keys with the command in step 4 of "Cutting the log".
-fn count_trial_keys(operator: &Operator, node: &Node) -> usize {
+fn count_trial_keys(operator: &Operator, node: &Node, trial: &Server) -> usize {
     let step = Passage::section("Cutting the log").step(4);
     step.assert_says("add up their counts");
 
@@ -98,6 +98,8 @@ fn count_trial_keys(operator: &Operator, node: &Node) -> usize {
         let client = format!("kvstore client -n {database}");
         let command = step.block().replace("PREFIX", "").replace("kvstore client", &client);
         let count: usize = operator.run(node, &command).stdout.trim().parse().unwrap();
+
+        trial.connect().check(&format!("SELECT {database}; DBSIZE -> +OK; :{count}"));
         total += count;
     }
     total
