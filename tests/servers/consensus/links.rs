@@ -153,6 +153,7 @@ fn a_follower_that_cannot_connect_to_its_leader_is_not_ready() {
     forwarding.shut_down();
 
     wait_until_not_ready(&follower, "this node cannot connect to the leader");
+    wait_until_not_ready(&follower, "check the leader's firewall and --advertise");
     wait_for_reply(&leader, "SET name Dylan", "OK");
 }
 
