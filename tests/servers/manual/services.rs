@@ -9,7 +9,7 @@ use kvstore::client::Client;
 
 use crate::common::network::{Network, host};
 use crate::common::{
-    Server, WAIT_TIMEOUT, assert_like, binary, code_blocks, format_reply, have, query,
+    Node, Server, WAIT_TIMEOUT, assert_like, binary, code_blocks, format_reply, have, query,
     replication_number, require, run, shell_quote, signal, temp_file_with, wait_for_peers,
     wait_for_text, wait_until, wait_until_not_ready, wait_until_ready,
 };
@@ -73,15 +73,41 @@ fn the_compose_file_publishes_its_ports_only_on_loopback() {
 
 /// A node that has run out of threads also turns away probes and peers.
 #[test]
-fn the_unit_and_the_compose_file_allow_no_more_connections_than_a_small_machine_has_threads() {
+fn no_example_allows_more_connections_than_a_small_machine_has_threads() {
     // A container on a machine of 1 GB gets about 1,100 threads, and the node needs some itself.
     const CONNECTIONS_MAX: u32 = 1_000;
+    let mut examples = code_blocks(OPERATIONS, "systemd");
+    examples.extend(code_blocks(OPERATIONS, "yaml"));
 
-    for language in ["systemd", "yaml"] {
-        let example = code_blocks(OPERATIONS, language).remove(0);
-        let (_, rest) = example.split_once("KVSTORE_MAX_CONNECTIONS=").expect("there is a limit");
-        let limit: u32 = rest.lines().next().unwrap().parse().unwrap();
+    assert_eq!(examples.len(), 3, "the unit, the Compose file and the manifest");
+    for example in examples {
+        let (_, rest) = example.split_once("KVSTORE_MAX_CONNECTIONS").expect("there is a limit");
+        let rest_of_line = rest.lines().next().unwrap();
+        let digits = rest_of_line.trim_matches(|character: char| !character.is_ascii_digit());
+        let limit: u32 = digits.parse().unwrap();
         assert!(limit <= CONNECTIONS_MAX, "{example}");
+    }
+}
+
+#[test]
+fn the_loop_that_replaces_containers_says_what_it_waits_for() {
+    require!(have("curl", "curl"));
+    let blocks = code_blocks(OPERATIONS, "sh");
+    let script = blocks.iter().find(|block| block.starts_with("for node in")).unwrap();
+    let stopped_peer = Node::raft();
+    let waiting_node = Node::raft().peer(stopped_peer.port).start();
+    wait_until_not_ready(&waiting_node, &stopped_peer.port.to_string());
+
+    let cases = [(waiting_node.port, "…--peer…"), (stopped_peer.port, "curl: (7) …")];
+    for (port, expected) in cases {
+        // The first `sleep` ends the loop, which would otherwise wait forever.
+        let stand_ins = "sleep() { exit; }; docker() { echo replaced; }; exec 2>&1";
+        let script = script.replace("8080 8081 8082", &port.to_string());
+
+        let output = run(Command::new("sh").arg("-c").arg(format!("{stand_ins}\n{script}")), "");
+
+        assert_like(&output.stdout, expected);
+        assert!(!output.stdout.contains("replaced"), "{}", output.stdout);
     }
 }
 
