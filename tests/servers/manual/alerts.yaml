@@ -1,6 +1,6 @@
 # Series of several servers, and which alerts of src/book/manual/metrics.md they give.
 rule_files: [rules.yaml]
-evaluation_interval: 15s
+evaluation_interval: 30s
 tests:
   - interval: 1m
     input_series:
@@ -78,30 +78,30 @@ tests:
   - interval: 20s
     input_series:
       - series: 'kvstore_raft_is_leader{job="kvstore",instance="a"}'
-        values: '1 _ _ 1 _ _ 1 _ _ 1 _ _ 1 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _'
+        values: '1 _ _ 1 _ _ 1 _ _ 1 _ _ 1 _ _ 0 _ _ 0 _ _ 0 _ _'
       - series: 'kvstore_raft_entries_missing{job="kvstore",instance="a"}'
-        values: '0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _'
+        values: '0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _'
       - series: 'kvstore_raft_commit_index{job="kvstore",instance="a"}'
         values: &index_of_a
-          '0 _ _ 36000 _ _ 72000 _ _ 108000 _ _ 144000 _ _ 180000 _ _ 216000 _ _ 252000 _ _ 288000 _ _'
+          '0 _ _ 36000 _ _ 72000 _ _ 108000 _ _ 144000 _ _ 180000 _ _ 216000 _ _ 252000 _ _'
       - series: 'kvstore_raft_applied_index{job="kvstore",instance="a"}'
         values: *index_of_a
       - series: 'kvstore_raft_is_leader{job="kvstore",instance="b"}'
-        values: '_ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _'
+        values: '_ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _'
       - series: 'kvstore_raft_entries_missing{job="kvstore",instance="b"}'
-        values: '_ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _'
+        values: '_ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _'
       - series: 'kvstore_raft_commit_index{job="kvstore",instance="b"}'
         values: &index_of_b
-          '_ 12000 _ _ 48000 _ _ 84000 _ _ 120000 _ _ 156000 _ _ 192000 _ _ 228000 _ _ 264000 _ _ 300000 _'
+          '_ 12000 _ _ 48000 _ _ 84000 _ _ 120000 _ _ 156000 _ _ 192000 _ _ 228000 _ _ 264000 _'
       - series: 'kvstore_raft_applied_index{job="kvstore",instance="b"}'
         values: *index_of_b
       - series: 'kvstore_raft_is_leader{job="kvstore",instance="c"}'
-        values: '_ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 1 _ _ 1 _ _ 1 _ _ 1'
+        values: '_ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 1 _ _ 1 _ _ 1'
       - series: 'kvstore_raft_entries_missing{job="kvstore",instance="c"}'
-        values: '_ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0'
+        values: '_ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0 _ _ 0'
       - series: 'kvstore_raft_commit_index{job="kvstore",instance="c"}'
         values: &index_of_c
-          '_ _ 24000 _ _ 60000 _ _ 96000 _ _ 132000 _ _ 168000 _ _ 204000 _ _ 240000 _ _ 276000 _ _ 312000'
+          '_ _ 24000 _ _ 60000 _ _ 96000 _ _ 132000 _ _ 168000 _ _ 204000 _ _ 240000 _ _ 276000'
       - series: 'kvstore_raft_applied_index{job="kvstore",instance="c"}'
         values: *index_of_c
     promql_expr_test:

@@ -96,9 +96,12 @@ fn the_loop_that_replaces_containers_says_what_it_waits_for() {
     let script = blocks.iter().find(|block| block.starts_with("for node in")).unwrap();
     let stopped_peer = Node::raft();
     let waiting_node = Node::raft().peer(stopped_peer.port).start();
-    wait_until_not_ready(&waiting_node, &stopped_peer.port.to_string());
+    wait_until_not_ready(&waiting_node, "has not joined a cluster yet");
 
-    let cases = [(waiting_node.port, "…--peer…"), (stopped_peer.port, "curl: (7) …")];
+    let cases = [
+        (waiting_node.port, "not ready: this node has not joined…"),
+        (stopped_peer.port, "curl: (7) …"),
+    ];
     for (port, expected) in cases {
         // The first `sleep` ends the loop, which would otherwise wait forever.
         let stand_ins = "sleep() { exit; }; docker() { echo replaced; }; exec 2>&1";
