@@ -20,5 +20,6 @@ mod ledger;
 mod operator;
 mod page;
 mod raft;
+mod rejoining;
 mod rescue;
 mod saving;
