@@ -61,9 +61,8 @@ impl Ledger {
     /// overwriting `latest`. So a store that misses a batch has missing, outdated and deleted keys.
     pub fn write_batch(&mut self, node: &Server, name: &str) {
         if let Some(previous) = self.values.get(&Key::new(0, "latest")) {
-            let key = Key::new(0, [b"only-", previous.bytes.as_slice()].concat());
-            key.delete_from(node);
-            self.values.remove(&key);
+            let key = format!("only-{}", String::from_utf8_lossy(&previous.bytes));
+            self.delete(node, &key);
         }
 
         for number in 0..BATCH_KEYS {
@@ -89,7 +88,19 @@ impl Ledger {
 
     /// Writes a key of database 0 that does not expire.
     pub fn set(&mut self, node: &Server, key: &str, value: &str) {
-        self.write(node, Key::new(0, key), Value { bytes: value.into(), expiry_ms: None });
+        self.set_in(0, node, key, value);
+    }
+
+    /// Writes a key of `database` that does not expire.
+    pub fn set_in(&mut self, database: u32, node: &Server, key: &str, value: &str) {
+        self.write(node, Key::new(database, key), Value { bytes: value.into(), expiry_ms: None });
+    }
+
+    /// Deletes a key of database 0.
+    pub fn delete(&mut self, node: &Server, key: &str) {
+        let key = Key::new(0, key);
+        key.delete_from(node);
+        self.values.remove(&key);
     }
 
     fn write(&mut self, node: &Server, key: Key, value: Value) {
