@@ -11,31 +11,33 @@ use kvstore::node::ConnectionState;
 
 use crate::common::network::Network;
 use crate::common::{Node, Server, binary, client, open_node, poll, repository};
+use crate::tools::inspect::listing::{inspect, replay};
 
 /// Keys and their values.
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
+const FORMATS: [&str; 9] = [
+    "format-1",
+    "format-2",
+    "format-2-040385f",
+    "format-2-bb227d6",
+    "format-2-84c0885",
+    "format-2-c34e776",
+    "format-2-4e93357",
+    "format-2-7bcdfb7",
+    "format-2-a65cad4",
+];
+
+/// Each directory of eventual mode, and the file that lists what it must contain.
+const DIRECTORIES: [(&str, &str); 4] = [
+    ("one-node", "one-node.json"),
+    ("compacted", "compacted.json"),
+    ("member-1", "members.json"),
+    ("member-2", "members.json"),
+];
+
 #[test]
 fn directories_of_earlier_releases_open_with_all_data() {
-    const FORMATS: [&str; 9] = [
-        "format-1",
-        "format-2",
-        "format-2-040385f",
-        "format-2-bb227d6",
-        "format-2-84c0885",
-        "format-2-c34e776",
-        "format-2-4e93357",
-        "format-2-7bcdfb7",
-        "format-2-a65cad4",
-    ];
-    // Each directory, and the file that lists what it must contain.
-    const DIRECTORIES: [(&str, &str); 4] = [
-        ("one-node", "one-node.json"),
-        ("compacted", "compacted.json"),
-        ("member-1", "members.json"),
-        ("member-2", "members.json"),
-    ];
-
     for format in FORMATS {
         for (directory, listing) in DIRECTORIES {
             let expected = read_expected_contents(format, listing);
@@ -82,6 +84,31 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         for server in &servers {
             let values = poll("the cluster serves reads", || try_read_values(server, &expected));
             assert!(values == expected_values, "{format} differs at port {}", server.port);
+        }
+    }
+}
+
+#[test]
+fn directories_of_earlier_releases_are_listed_with_all_data() {
+    for format in FORMATS {
+        // Format 1 is older than Raft mode.
+        let mut directories = DIRECTORIES.to_vec();
+        if format != "format-1" {
+            directories.push(("raft-1", "raft.json"));
+        }
+
+        for (directory, json_file) in directories {
+            let listing = inspect(&format_folder(format).join(directory)).success();
+
+            // The JSON files have only database 0.
+            let mut contents = Contents::new();
+            for ((database, key), value) in replay(&listing) {
+                if database == 0 {
+                    contents.insert(key, value.bytes);
+                }
+            }
+            let expected = read_expected_contents(format, json_file);
+            assert!(contents == expected, "{format}/{directory} differs");
         }
     }
 }
