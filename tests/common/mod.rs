@@ -35,6 +35,7 @@ mod data;
 pub mod delayed_link;
 pub mod delayed_nodes;
 pub mod disk;
+pub mod excerpts;
 mod files;
 pub mod http;
 mod literals;

@@ -111,6 +111,24 @@ pub fn significant_lines(code: &str) -> Vec<&str> {
     code.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
 }
 
+/// Returns the source of a function, from its name to just before its closing brace.
+pub fn function_body<'a>(code: &'a str, function: &str) -> Option<&'a str> {
+    let plain = code.find(&format!("fn {function}("));
+    let generic = code.find(&format!("fn {function}<"));
+    let (before, rest) = code.split_at(plain.or(generic)? + "fn ".len());
+
+    // rustfmt indents the closing brace as far as the line on which the function begins.
+    let first_line = before.rsplit('\n').next()?;
+    let closing_line = format!("\n{}}}\n", indentation(first_line));
+    let (body, _) = rest.split_once(&closing_line)?;
+    Some(body)
+}
+
+/// Returns the white space at the start of `line`.
+pub fn indentation(line: &str) -> &str {
+    &line[..line.len() - line.trim_start().len()]
+}
+
 /// Returns the contents of a page's code blocks of one language.
 pub fn find_blocks<'t>(text: &'t str, language: &str) -> Vec<&'t str> {
     let mut blocks = Vec::new();

@@ -10,13 +10,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use crate::excerpts::{Excerpt, OMISSION, parse_excerpts};
 use crate::function_body;
 use crate::sources::{
     find_files, is_identifier_char, is_test_file, read, relative_path, repository,
     significant_lines,
 };
-
-const OMISSION: &str = "// …";
 
 /// The chapters of the route that belong to the tour.
 const TOUR_CHAPTERS: [&str; 3] = [
@@ -35,16 +34,6 @@ const LESSONS: [(&str, &str); 7] = [
     ("src/book/chapters/08_surviving_a_crash.md", "src/book/third.rs"),
     ("src/book/chapters/09_what_a_client_sees.md", "src/book/patches/sessions.patch"),
 ];
-
-/// A `rust` block of the tour or of a lesson.
-struct Excerpt {
-    /// The page and the line at which the block begins.
-    location: String,
-    file: String,
-    /// The name of the function, without that of its type. `None` if the block has no caption.
-    function: Option<String>,
-    code: String,
-}
 
 impl Excerpt {
     /// Compares the excerpt with `source`, the text of its file. The error says what differs.
@@ -128,46 +117,6 @@ fn all_excerpts() -> Vec<Excerpt> {
         excerpts.extend(parse_excerpts(lesson, &read(lesson), Some(solution)));
     }
     excerpts
-}
-
-/// Returns the excerpts of one page. `solution` is the file that solves its task, if it has one.
-/// Panics if an excerpt outside the task has no caption.
-fn parse_excerpts(page_name: &str, text: &str, solution: Option<&str>) -> Vec<Excerpt> {
-    let lines: Vec<&str> = text.lines().collect();
-
-    let mut excerpts = Vec::new();
-    let mut is_in_task = false;
-    for (index, line) in lines.iter().enumerate() {
-        if line.starts_with("## ") {
-            is_in_task = line.starts_with("## Your turn");
-        }
-        if !line.starts_with("```rust") {
-            continue;
-        }
-
-        let location = format!("{page_name}:{}", index + 1);
-        let line_above = lines[..index].iter().rfind(|line| !line.is_empty());
-        let caption = line_above.and_then(|line| parse_caption(line));
-        let (file, function) = match (caption, solution) {
-            (Some((file, function)), _) => (file, Some(function.to_string())),
-            (None, Some(solution)) if is_in_task => (solution, None),
-            _ => panic!("{location}: an excerpt must follow the line [`FILE`], in `FUNCTION`:"),
-        };
-
-        let block: Vec<&str> =
-            lines[index + 1..].iter().copied().take_while(|line| *line != "```").collect();
-        let code = block.join("\n");
-        excerpts.push(Excerpt { location, file: file.into(), function, code });
-    }
-    excerpts
-}
-
-/// Returns the file and the function that a caption names.
-fn parse_caption(line: &str) -> Option<(&str, &str)> {
-    let names = line.strip_prefix("[`")?.strip_suffix("`:")?;
-    let (file, path) = names.split_once("`], in `")?;
-    let function = path.rsplit("::").next()?;
-    Some((file, function))
 }
 
 #[test]
