@@ -14,6 +14,9 @@ pub struct Excerpt {
     /// The name of the function, without that of its type. `None` if the block has no caption.
     pub function: Option<String>,
     pub code: String,
+    /// Whether the paragraph above the caption calls the excerpt a "side path": code that the
+    /// page's own requests do not run.
+    pub is_side_path: bool,
 }
 
 /// Returns the excerpts of one page. `solution` is the file that solves its task, if it has one.
@@ -43,9 +46,17 @@ pub fn parse_excerpts(page_name: &str, text: &str, solution: Option<&str>) -> Ve
         let block: Vec<&str> =
             lines[index + 1..].iter().copied().take_while(|line| *line != "```").collect();
         let code = block.join("\n");
-        excerpts.push(Excerpt { location, file: file.into(), function, code });
+        let is_side_path = paragraph_above_caption(&lines[..index]).contains("side path");
+        excerpts.push(Excerpt { location, file: file.into(), function, code, is_side_path });
     }
     excerpts
+}
+
+/// Returns the last paragraph but one of `lines`, joined into one line.
+fn paragraph_above_caption(lines: &[&str]) -> String {
+    let paragraphs = lines.rsplit(|line| line.is_empty());
+    let paragraph = paragraphs.filter(|paragraph| !paragraph.is_empty()).nth(1);
+    paragraph.unwrap_or_default().join(" ")
 }
 
 /// Returns the file and the function that a caption names.

@@ -6,6 +6,8 @@
 //! other. A line `// …` stands for any number of lines. Indentation and blank lines are ignored.
 //!
 //! In a chapter's task, a block needs no caption. It must then be part of the task's solution.
+//!
+//! `tests/servers/manual/short_reading.rs` checks that the excerpts of chapters 14 and 15 also run.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,7 +40,7 @@ const LESSONS: [(&str, &str); 7] = [
 impl Excerpt {
     /// Compares the excerpt with `source`, the text of its file. The error says what differs.
     fn check(&self, source: &str) -> Result<(), String> {
-        let Excerpt { location, file, function, code } = self;
+        let Excerpt { location, file, function, code, .. } = self;
 
         let (origin, original) = match function {
             Some(function) => {
