@@ -9,12 +9,11 @@ use super::operator::Operator;
 use super::page::Passage;
 use super::raft::{force_best_survivor, start_raft_nodes};
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, assert_has, assert_ok, get, peer_row,
-    query, remove_member, replication_field, start_linked, wait_for_field, wait_for_peer_state,
-    wait_for_peers, wait_until, wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, assert_has, assert_ok, get,
+    member_named_in, peer_row, query, remove_member, replication_field, start_linked,
+    wait_for_field, wait_for_peer_state, wait_for_peers, wait_until, wait_until_not_ready,
+    wait_until_ready,
 };
-
-const DATA_LOSS: &str = "possible data loss: ";
 
 fn procedure() -> Passage {
     Passage::section("Rejoining a cluster")
@@ -298,9 +297,8 @@ fn assert_only_named_node_counts(strays: &[Node], survivors: &[Node]) {
     let step = procedure().step(1);
 
     step.assert_says("only the node that the message names counts");
-    let message = wait_until_not_ready(&strays[0], DATA_LOSS);
-    let is_named = |node: &Node| message.contains(&format!("{DATA_LOSS}{} ", node.address()));
-    assert!(survivors.iter().any(is_named), "{message}");
+    let named = member_named_in(&wait_until_not_ready(&strays[0], "possible data loss"));
+    assert!(survivors.iter().any(|survivor| survivor.address() == named), "{named}");
 
     step.assert_says("This node's `PEERS` shows such nodes as `live`");
     wait_for_peer_state(&strays[0], strays[1].port, "live");
