@@ -9,9 +9,9 @@
 
 use std::io::BufRead;
 
-use super::fault_error;
 use super::input::{InputError, InputItem, InputReader};
-use super::log_lines::is_log_line;
+use super::log_lines::{is_export_report, is_log_line};
+use super::{fault_error, note_skipped_log_line};
 use crate::base::error::{Error, Result};
 use crate::client::session::OwnedRequest;
 use crate::command::parse_unsigned;
@@ -41,7 +41,9 @@ pub(in crate::tools) fn read_backup_keys(
                 }
             }
             InputItem::BackupEnd => has_backup = true,
-            InputItem::Line(line) if is_blank_or_comment(&line) || is_log_line(&line) => {}
+            InputItem::Line(line) if is_blank_or_comment(&line) || is_export_report(&line) => {}
+            // This may be the error of a second export, whose keys are then missing.
+            InputItem::Line(line) if is_log_line(&line) => note_skipped_log_line(&line),
             InputItem::Line(_) | InputItem::Request(_) => {
                 return Err(Error::Fatal(format!(
                     "line {} is not part of a backup; name a file that kvstore export has \
@@ -81,11 +83,18 @@ fn read_request(
             on_key(ListedKey { database: *database, key, value: Some(value), expiry_ms: None })
         }
         [b"SET", key, value, b"PXAT", time] => {
-            let expiry_ms = Some(parse_unsigned(time).ok_or_else(damage_error)?);
+            let expiry_ms = Some(parse_expiry(time).ok_or_else(damage_error)?);
             on_key(ListedKey { database: *database, key, value: Some(value), expiry_ms })
         }
         _ => Err(damage_error()),
     }
+}
+
+/// Parses the time after `PXAT`. A server accepts only a positive 64-bit signed integer there.
+fn parse_expiry(time: &[u8]) -> Option<u64> {
+    let expiry_ms: u64 = parse_unsigned(time)?;
+    let is_in_range = expiry_ms > 0 && i64::try_from(expiry_ms).is_ok();
+    is_in_range.then_some(expiry_ms)
 }
 
 fn describe_input_error(error: InputError) -> Error {

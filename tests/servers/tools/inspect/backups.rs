@@ -17,7 +17,11 @@ fn every_format_is_listed_even_with_log_output_around_it() {
         let with_output = format!("nohup: ignoring input\n{backup}exported 2 keys in 0.1 s\n");
 
         inspect_text(&backup).expect(0, SAMPLE_LISTING, "");
-        inspect_text(&with_output).expect(0, SAMPLE_LISTING, "");
+        inspect_text(&with_output).expect(
+            0,
+            SAMPLE_LISTING,
+            "skipped as log output: nohup: ignoring input\n",
+        );
     }
 }
 
@@ -50,6 +54,7 @@ fn a_file_that_is_not_exactly_a_backup_fails() {
         (&format!("SELECT 5\n{backup}"), "line 1 is not part of a backup"),
         // Format 1 has no checksums.
         (&read_sample(1).replace("PXAT", "PXAU"), "no export writes the request"),
+        (&read_sample(1).replace("9999999999999", "0000000000000"), "no export writes the request"),
     ] {
         inspect_text(text).expect(1, "…", &format!("Error: cannot list all of …{error}…"));
     }
