@@ -116,3 +116,17 @@ fn an_old_copy_is_noticed_although_it_has_a_snapshot() {
 
     assert_eq!(recover_watermark(&ModelDisk::with_contents(&copy)).unwrap(), 0);
 }
+
+/// `--salvage` starts without that snapshot, and so without the deletes that it should have had.
+#[test]
+fn a_snapshot_of_another_directory_does_not_stand_in_for_the_log() {
+    let own = save_during_compaction(Rotation::Begun, Removal::AfterSaving);
+    let other = save_during_compaction(Rotation::Begun, Removal::AfterSaving);
+    let mut files = own.disk.all_contents();
+    files.insert(SNAPSHOT.to_string(), other.disk.contents(&SNAPSHOT.to_string()));
+
+    let disk = ModelDisk::with_contents(&files);
+    let context = RecoveryContext { salvage: true, ..recovery_context(&disk) };
+
+    assert_eq!(inspect(&disk, &context).unwrap().stable_watermark, Some(0));
+}
