@@ -44,8 +44,9 @@ impl FinalLog {
                 }
                 self.append(EntryId { index: entry.index, term: entry.term });
             }
-            // The records between a snapshot and its marker are older than the snapshot, so they
-            // need not fit it. At the marker, the log ends where the snapshot says.
+            // A compaction begins the new log file before it takes its snapshot, and then appends
+            // the marker. So the records before the marker are older than the snapshot, although
+            // they are read after it. Return to the end of the Raft log that the snapshot had.
             DiskRecord::SnapshotMarker(number) if self.snapshot == Some(*number) => {
                 self.term_starts.retain(|start| start.index <= self.snapshot_last_index);
                 self.last_index = self.snapshot_last_index;

@@ -140,7 +140,7 @@ impl ExtentLister<'_, '_> {
         match extent {
             Extent::Frame(records) => self.list_frame(records),
             Extent::Torn { len } => {
-                // The line alone would not get through the user's `grep`.
+                // Warn too, because the user's `grep` would hide the `TORN` line.
                 let Location { file, offset } = self.location;
                 warn!(
                     "{file}: found a torn write at offset {offset}, which is normal after a crash \
