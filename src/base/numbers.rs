@@ -150,6 +150,13 @@ pub fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(array)
 }
 
+/// Converts an unsigned number. One that is too large becomes `i64::MAX`, whereas `as i64` would
+/// make it negative.
+#[inline]
+pub(crate) fn saturating_i64(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

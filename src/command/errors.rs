@@ -73,7 +73,7 @@ pub fn no_such_subcommand(args: Args) -> Error {
 }
 
 #[cold]
-pub(crate) fn empty_key_error() -> Error {
+pub(super) fn empty_key_error() -> Error {
     Error::refused("key is empty")
 }
 

@@ -36,6 +36,7 @@ const RAFT_IMPORTS: &[&str] = &[
 const STATE_MACHINE_IMPORTS: &[&str] = &[
     "crate::base::hasher::KeyHashBuilder",
     "crate::command::operation",
+    "crate::command::validate_operation",
     "crate::consensus::state_machine",
     "crate::peers::anti_entropy",
     "crate::peers::link::batch_size",
