@@ -13,11 +13,13 @@ use super::NodeServer;
 use crate::base::error::Error;
 use crate::base::locks::{lock, poll};
 use crate::base::metrics;
-use crate::client::Client;
+use crate::client::{Client, Response};
 use crate::config::{Configuration, FsyncPolicy};
 use crate::node::Node;
 use crate::node::expiry::tests::{key_with_late_removal, postpone_removal};
 use crate::node::status::PeerCommand;
+use crate::store::record::Record;
+use crate::store::version::Version;
 
 /// A timeout that never expires during a test. A stop that waited for it would fail.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -107,6 +109,43 @@ fn a_stopped_server_restarts_with_its_data_in_both_modes() {
         assert!(is_locked(directory.path()));
 
         stop_and_assert_released(second);
+    }
+}
+
+/// A directory or a peer of release 0.17 may have such a record. As an `i64`, its time would be
+/// negative, so an export would fail, and a command that copies the time would delete the value.
+#[test]
+fn a_stored_expiry_time_above_the_largest_counts_as_the_largest() {
+    const APPEND: &str = "return redis.call('APPEND', 'k', '')";
+    const RENAME: &str = "return redis.call('RENAME', 'k', 'renamed')";
+
+    let cases: [(&[&str], &str); 4] = [
+        (&["APPEND", "k", ""], "k"),
+        (&["RENAME", "k", "renamed"], "renamed"),
+        (&["EVAL", APPEND, "0"], "k"),
+        (&["EVAL", RENAME, "0"], "renamed"),
+    ];
+    for (command, final_key) in cases {
+        let mut configuration = in_memory();
+        configuration.limits.seeds_timeout = Duration::ZERO;
+        let server = start(configuration);
+        let version = Version { time: 1, origin: 1 };
+        let expiry_ms = Some(i64::MAX as u64 + 1);
+        server.node.store.apply_record(&Record {
+            version,
+            key: b"k",
+            value: Some(b"v"),
+            expiry_ms,
+        });
+
+        let mut client = connect(&server);
+        client.command(command).unwrap();
+
+        let latest = Response::Integer(i64::MAX);
+        assert_eq!(client.command(["PEXPIRETIME", final_key]).unwrap(), latest, "{command:?}");
+        let exported = client.command(["MGETPXAT", final_key]).unwrap();
+        assert_eq!(exported, Response::Array(vec![Response::Bulk(b"v".into()), latest]));
+        server.stop().unwrap();
     }
 }
 

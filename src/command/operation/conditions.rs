@@ -4,6 +4,8 @@
 //! [`ExpiryCondition`] that this is later than the old one. The request stays relative until it is
 //! evaluated, so in Raft mode it is the leader's clock that counts.
 
+use crate::base::numbers::saturating_i64;
+
 /// When a new value expires, as the client requested it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
@@ -18,12 +20,26 @@ pub enum Expiry {
 }
 
 impl Expiry {
+    /// Returns the expiry that gives a value the time of a stored record. A record may have a time
+    /// above `i64::MAX`, which counts as the latest one.
+    pub(crate) fn from_stored(expiry_ms: Option<u64>) -> Expiry {
+        match expiry_ms {
+            Some(expiry_ms) => Expiry::At(saturating_i64(expiry_ms)),
+            None => Expiry::Never,
+        }
+    }
+
     /// Returns the time at which the new value expires, or `None` if it never does.
+    ///
+    /// A new time is at most `i64::MAX`, because replies and backups have it as an `i64`.
     pub(super) fn resolve(self, old_expiry_ms: Option<u64>, now_ms: u64) -> Option<u64> {
         match self {
             Expiry::Never => None,
             Expiry::Keep => old_expiry_ms,
-            Expiry::After(ttl_ms) => Some(now_ms.saturating_add_signed(ttl_ms)),
+            Expiry::After(ttl_ms) => {
+                let expiry_ms = now_ms.saturating_add_signed(ttl_ms);
+                Some(expiry_ms.min(i64::MAX as u64))
+            }
             Expiry::At(expiry_ms) => Some(expiry_ms.max(0) as u64),
         }
     }

@@ -5,6 +5,7 @@
 //! Each protocol then encodes that result as a reply in its own way.
 
 use super::CurrentValue;
+use crate::base::numbers::saturating_i64;
 
 /// The size that [`OpResult::size_bytes`] assumes for a result, besides its contents.
 const RESULT_OVERHEAD_BYTES: usize = 96;
@@ -144,7 +145,7 @@ impl ResultKind {
 /// never expires, or -2 if the key has no value.
 pub fn expire_time_or_code(current: Option<CurrentValue>) -> i64 {
     match current {
-        Some(CurrentValue { expiry_ms: Some(expiry_ms), .. }) => expiry_ms as i64,
+        Some(CurrentValue { expiry_ms: Some(expiry_ms), .. }) => saturating_i64(expiry_ms),
         Some(CurrentValue { expiry_ms: None, .. }) => NO_EXPIRY_CODE,
         None => NO_VALUE_CODE,
     }

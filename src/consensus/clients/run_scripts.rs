@@ -63,10 +63,9 @@ pub(crate) struct ScriptWrite {
 
 impl ScriptWrite {
     pub(crate) fn to_mutation(&self) -> Mutation<'_> {
-        let operation = match (&self.value, self.expiry_ms) {
-            (None, _) => Operation::delete(&self.key),
-            (Some(value), None) => Operation::put(&self.key, value),
-            (Some(value), Some(ms)) => Operation::set(&self.key, value, Expiry::At(ms as i64)),
+        let operation = match &self.value {
+            Some(value) => Operation::set(&self.key, value, Expiry::from_stored(self.expiry_ms)),
+            None => Operation::delete(&self.key),
         };
         Mutation::Key(operation)
     }
@@ -80,7 +79,7 @@ impl ScriptWrite {
             return self.to_mutation();
         }
 
-        let expiry = self.expiry_ms.map_or(Expiry::Never, |ms| Expiry::At(ms as i64));
+        let expiry = Expiry::from_stored(self.expiry_ms);
         let action =
             Action::SetExpiry { expiry, only: ExpiryCondition::Always, answer: ResultKind::Flag };
         Mutation::Key(Operation { key: &self.key, action })

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use crate::common::uneven::uneven_len;
 use crate::common::{
-    Server, assert_like, command_from, have, http, require, run, start_and_connect,
+    Server, assert_like, command_from, export, have, http, require, run, start_and_connect,
     transcript_steps,
 };
 
@@ -20,6 +20,18 @@ fn a_key_is_put_read_and_deleted_on_one_connection_and_seen_by_the_other_protoco
     check_put_get_and_delete(&server, "/keys/name", b"name", b"Dylan");
     check_put_get_and_delete(&server, "/keys/a%20b%2Fc/d+%00%ff", b"a b/c/d+\0\xff", &every_byte);
     check_put_get_and_delete(&server, "/keys/empty", b"empty", b"");
+}
+
+/// The time now plus this `ttl` does not fit into an `i64`, in which replies and backups have it.
+#[test]
+fn a_huge_ttl_counts_as_the_latest_expiry_time() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    http::check(server.port, &format!("PUT /keys/k?ttl={} v -> 204", i64::MAX / 1_000));
+
+    assert_eq!(http::get(&server, "/records/k").json()["end_ms"], i64::MAX);
+    connection.check(&format!("PEXPIRETIME k -> :{}", i64::MAX));
+    export(&server, "").success();
 }
 
 #[test]
