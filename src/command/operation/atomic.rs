@@ -50,6 +50,8 @@ pub struct WriteSet<'a> {
     /// An upper bound on the size of the records. Reads and overwritten changes count too, so this
     /// also bounds the time that the evaluation takes.
     pub bytes: usize,
+    /// The indexes of the steps that an [`Action::SkipIfExists`] has skipped, in ascending order.
+    skipped_steps: Vec<usize>,
 }
 
 /// The last change of each key, in the order in which the keys were first changed.
@@ -97,10 +99,11 @@ pub fn evaluate_all<'a>(
     let mut result_bytes = 0;
     let mut steps_to_skip = 0;
 
-    for mutation in mutations {
+    for (index, mutation) in mutations.iter().enumerate() {
         let result = match mutation {
             _ if steps_to_skip > 0 => {
                 steps_to_skip -= 1;
+                write_set.skipped_steps.push(index);
                 OpResult::Null
             }
             Mutation::FlushAll => write_set.flush_all(),
@@ -130,6 +133,11 @@ pub fn evaluate_all<'a>(
 }
 
 impl<'a> WriteSet<'a> {
+    /// Returns whether the request's step with this index was skipped.
+    pub(crate) fn has_skipped(&self, index: usize) -> bool {
+        self.skipped_steps.binary_search(&index).is_ok()
+    }
+
     fn flush_all(&mut self) -> OpResult {
         self.bytes += RECORD_OVERHEAD_BYTES;
         self.has_flush_all = true;
