@@ -125,7 +125,7 @@ fn is_outcome_unknown(error: &Refusal) -> bool {
 }
 
 /// Rewords `error` for a request that may have changed something before it failed.
-fn outcome_unknown(error: Refusal) -> Refusal {
+pub(super) fn outcome_unknown(error: Refusal) -> Refusal {
     if is_outcome_unknown(&error) {
         return error;
     }
