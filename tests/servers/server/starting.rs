@@ -138,7 +138,12 @@ fn check_refuses_what_startup_refuses() {
     fs::write(directory.path().join("file"), "").unwrap();
     let parent = directory.path().display();
 
+    // `--nodes` gives each node a subdirectory that is named after its port.
+    let node_port = free_port();
+    disk::start(&directory.path().join(format!("cluster/{node_port}")), &[]).kill();
+
     for (args, reason) in [
+        (format!("{node_port} --data-dir '{parent}/cluster'"), "was started with --nodes"),
         (port_owner.port.to_string(), "is in use"),
         ("0 --bind 192.0.2.1 --insecure".to_string(), "is not an address of this machine"),
         (format!("0 --data-dir '{parent}/file'"), "Not a directory"),
