@@ -206,7 +206,12 @@ pub fn open_node(data_dir: &Path, mut configuration: Configuration) -> kvstore::
 /// Starts a fake server, and returns its port. It calls `handler` in a new thread for each
 /// connection. The port is closed when the calling thread ends, which is the end of the test.
 pub fn listen(handler: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
+    listen_on(0, handler)
+}
+
+/// Like [`listen`], on the given port.
+pub fn listen_on(port: u16, handler: impl Fn(TcpStream) + Clone + Send + 'static) -> u16 {
+    let listener = TcpListener::bind(("127.0.0.1", port)).expect("bind a port");
     let port = listener.local_addr().expect("get the bound address").port();
 
     let is_closed = Arc::new(AtomicBool::new(false));

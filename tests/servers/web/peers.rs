@@ -5,7 +5,7 @@
 use serde_json::Value;
 
 use super::requests::{CREDENTIALS, etag_of};
-use crate::common::{FAULT_INJECTION, MIB, Server, assert_like, http, wait_until};
+use crate::common::{FAULT_INJECTION, MIB, Node, Server, assert_like, http, listen_on, wait_until};
 
 #[test]
 fn links_can_be_listed_partitioned_and_healed() {
@@ -61,6 +61,7 @@ fn a_node_forwards_requests_to_the_other_members() {
 
     pair.member.kill();
     assert_like(pair.forward("GET /livez").summary(), "502 the request to … failed: …");
+    check_write_without_a_response(&pair);
 }
 
 #[test]
@@ -154,6 +155,15 @@ fn check_what_is_not_forwarded(pair: &ProxyPair) {
     assert_like(pair.forward("GET /keys/long").summary(), "502 …ask the node directly…");
 }
 
+/// The member must be down. A write that reaches its port may have been executed there.
+fn check_write_without_a_response(pair: &ProxyPair) {
+    assert_like(pair.forward("PUT /keys/k 1").summary(), "502 the request to … failed: …");
+
+    listen_on(pair.member.port, drop);
+    assert_like(pair.forward("PUT /keys/k 1").summary(), "500 outcome unknown…");
+    assert_eq!(pair.forward("GET /keys/k").status, 502);
+}
+
 /// Two linked nodes with a password. The test reaches `member` through `proxy`.
 struct ProxyPair {
     proxy: Server,
@@ -164,7 +174,10 @@ struct ProxyPair {
 impl ProxyPair {
     fn start() -> ProxyPair {
         let proxy = Server::with_password("secret", &[]);
-        let member = Server::with_password("secret", &["--peer", &proxy.address()]);
+
+        // Unlike a port that the kernel chooses, that of a `Node` stays free after a kill.
+        let member =
+            Node::memory().peer(proxy.port).env("KVSTORE_PASSWORD", "secret").start().take();
 
         let status = fetch_with_password(&member, "GET /status.json").json();
         let member_id = status["node_id"].as_str().unwrap().to_string();
