@@ -13,6 +13,7 @@ mod client;
 mod commands;
 mod consensus;
 mod durability;
+mod embedding;
 mod faults;
 mod interop;
 mod manual;

@@ -1,0 +1,148 @@
+//! Requests beyond a limit: those that a program may rely on, and those that could overflow.
+
+use std::time::Duration;
+
+use kvstore::command::operation::{
+    Action, Expiry, ExpiryCondition, Mutation, OpResult, Operation, ResultKind,
+};
+use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvstore::error::Code;
+use kvstore::node::ConnectionState;
+use kvstore::{Client, Node};
+
+use super::cluster::{Cluster, DATABASE_COUNT, Setup, read};
+use crate::common::{MIB, assert_has, start_in_process};
+
+const LONG_KEY: &[u8] = &[b'k'; KEY_BYTES_MAX + 1];
+
+/// The key cannot have a value, so none of these actions creates a record.
+#[test]
+fn a_key_that_is_too_long_is_missing_for_an_action_that_needs_a_value() {
+    let answer = ResultKind::Flag;
+    let actions = [
+        Action::Read(answer),
+        Action::SetExpiry { expiry: Expiry::Never, only: ExpiryCondition::Always, answer },
+        Action::Set { value: b"v", expiry: Expiry::Never, must_exist: Some(true), answer },
+        Action::Delete { only: Some(b"v"), answer },
+    ];
+
+    for setup in [Setup::LoneOnDisk, Setup::RaftLeader] {
+        let cluster = Cluster::start(setup);
+        for action in actions {
+            let result = execute(cluster.node(), Operation { key: LONG_KEY, action });
+            assert_eq!(result, Ok(OpResult::Integer(0)), "{setup:?}: {action:?}");
+        }
+
+        // Only eventual mode records the delete of a missing key.
+        let result = execute(cluster.node(), Operation::delete(LONG_KEY));
+        if setup == Setup::RaftLeader {
+            assert_eq!(result, Ok(OpResult::Integer(0)));
+        } else {
+            assert_eq!(result, Err("key too long: 65537 bytes, at most 65536".into()));
+        }
+    }
+}
+
+#[test]
+fn a_lone_node_in_memory_stores_a_key_that_is_too_long_but_no_empty_one() {
+    let cluster = Cluster::start(Setup::LoneInMemory);
+    let node = cluster.node();
+
+    assert_eq!(execute(node, Operation::put(LONG_KEY, b"v")), Ok(OpResult::Ok));
+    assert_eq!(execute(node, Operation::delete(LONG_KEY)), Ok(OpResult::Integer(1)));
+
+    assert_eq!(execute(node, Operation::put(b"", b"v")), Err("key is empty".into()));
+}
+
+#[test]
+#[ignore = "stores a value of 64 MiB"]
+fn a_lone_node_in_memory_stores_any_value_whose_length_fits_into_a_record_in_ci() {
+    const GIB: usize = 1024 * MIB;
+
+    let cluster = Cluster::start(Setup::LoneInMemory);
+    let node = cluster.node();
+
+    let long_value = vec![b'v'; VALUE_BYTES_MAX + 1];
+    assert_eq!(execute(node, Operation::put(b"k", &long_value)), Ok(OpResult::Ok));
+
+    // This length would set a flag of the record's header.
+    let result = execute(node, Operation::put(b"k", &vec![0; GIB]));
+    assert_has(result.unwrap_err(), "value too long");
+
+    assert!(read(node, b"k").unwrap().is_some_and(|stored| stored.value == long_value));
+}
+
+/// The sum of the two estimates must not wrap around to a size that fits.
+#[test]
+fn huge_offsets_do_not_get_a_write_past_the_memory_limit() {
+    let server = start_in_process(|configuration| configuration.memory_bytes_max = MIB as u64);
+    let large_value = vec![0; 2 * MIB];
+    let action = Action::SetRange { offset: usize::MAX - large_value.len(), value: b"v" };
+    let steps = [Operation { key: b"a", action }, Operation::put(b"b", &large_value)];
+
+    let wants_results = true;
+    let state = &mut ConnectionState::default();
+    let result = server.node.execute_many(&steps.map(Mutation::Key), wants_results, state);
+    server.stop().unwrap();
+
+    assert_eq!(result.unwrap_err().refusal().code, Code::OutOfMemory);
+}
+
+#[test]
+fn counting_a_database_that_does_not_exist_is_refused() {
+    let cluster = Cluster::start(Setup::LoneInMemory);
+    let state = &mut ConnectionState::default();
+
+    state.database = DATABASE_COUNT - 1;
+    assert_eq!(cluster.node().count_keys(state).unwrap(), 0);
+
+    state.database = DATABASE_COUNT;
+    assert_has(cluster.node().count_keys(state).unwrap_err().to_string(), "out of range");
+}
+
+#[test]
+fn a_program_may_wait_for_its_peers_forever() {
+    for setup in [Setup::EventualPair, Setup::RaftLeader] {
+        let cluster = Cluster::start(setup);
+        let state = &mut ConnectionState::default();
+        cluster.node().execute(&Operation::put(b"k", b"v"), state).unwrap();
+        cluster.node().commit(state).unwrap();
+
+        assert_eq!(cluster.node().wait_for_peers(state, 1, Duration::MAX), 1, "{setup:?}");
+    }
+}
+
+/// The client adds to its timeout for a large request, and for a slow command.
+#[test]
+fn a_client_may_wait_for_a_reply_forever() {
+    let cluster = Cluster::start(Setup::LoneInMemory);
+    let addresses = vec![cluster.servers[0].address.to_string()];
+    let mut client = Client::connect_any(addresses, None, Duration::MAX).unwrap();
+
+    client.put("k", vec![0; MIB]).unwrap();
+    client.command(["KEYS", "*"]).unwrap();
+}
+
+#[test]
+fn a_raft_node_may_wait_for_a_commit_forever() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = start_in_process(|configuration| {
+        configuration.data_dir = Some(directory.path().into());
+        configuration.raft.is_on = true;
+        configuration.raft.election_timeout = Duration::from_millis(100);
+        configuration.raft.request_timeout = Duration::MAX;
+    });
+
+    let result = execute(&server.node, Operation::put(b"k", b"v"));
+    server.stop().unwrap();
+
+    assert_eq!(result, Ok(OpResult::Ok));
+}
+
+/// Executes and commits an operation. Returns the text of any error, so that it can be compared.
+fn execute(node: &Node, operation: Operation) -> Result<OpResult, String> {
+    let state = &mut ConnectionState::default();
+    let result = node.execute(&operation, state).map_err(|error| error.to_string());
+    node.commit(state).unwrap();
+    result
+}
