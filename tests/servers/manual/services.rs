@@ -16,6 +16,9 @@ use crate::common::{
 
 const OPERATIONS: &str = "src/book/manual/operations.md";
 
+/// The Kubernetes namespace in which the tests pretend to run the pods.
+const NAMESPACE: &str = "production";
+
 #[test]
 fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
     let Some(network) = Network::create(3) else { return };
@@ -124,29 +127,71 @@ fn find_lists<'a>(yaml: &'a str, key: &str) -> Vec<&'a str> {
     lists
 }
 
+/// A pod that is being replaced has no DNS record. The resolver would then try a relative name with
+/// each search domain, and the node would send the password to whatever it found there.
+#[test]
+fn the_manifest_has_only_absolute_host_names() {
+    // With `echo` in place of the server, the script prints its arguments.
+    let script = pod_script(0, Path::new("echo"));
+    let arguments = run(Command::new("sh").args(["-c", &script]), "").success();
+
+    let mut names = Vec::new();
+    for argument in arguments.split([' ', ',', '\n']) {
+        if let Some((name, _port)) = argument.split_once(':') {
+            names.push(name);
+        }
+    }
+
+    assert_eq!(names.len(), 4, "the pod's own name and three seeds: {arguments}");
+    for name in names {
+        assert!(name.ends_with('.'), "{name} is a relative name");
+    }
+}
+
 #[test]
 fn the_pods_of_the_stateful_set_form_a_cluster() {
-    let Some(network) = Network::create(3) else { return };
-    let manifest = code_blocks(OPERATIONS, "yaml").remove(1);
-    let (_, from_script) = manifest.split_once("- |\n").expect("the pods have a script");
-    let (script, _) = from_script.split_once("env:").expect("the variables follow the script");
-    let script =
-        script.replace("exec kvstore", &format!("exec {}", shell_quote(binary().display())));
+    const POD_COUNT: usize = 3;
 
+    let Some(network) = Network::create(POD_COUNT) else { return };
     let folder = tempfile::tempdir().unwrap();
-    let hosts = temp_file_with("198.18.0.1 kv-0.kv\n198.18.0.2 kv-1.kv\n198.18.0.3 kv-2.kv\n");
     let password = temp_file_with("secret\n");
-    let pods = [0, 1, 2].map(|index| {
+
+    // These are the names that Kubernetes gives the pods. Unlike DNS, a hosts file matches an
+    // absolute name only if it has the final dot too.
+    let mut host_lines = String::new();
+    for index in 0..POD_COUNT {
+        host_lines += &format!("{} kv-{index}.kv.{NAMESPACE}.svc.cluster.local.\n", host(index));
+    }
+    let hosts = temp_file_with(host_lines);
+
+    let mut pods = Vec::new();
+    for index in 0..POD_COUNT {
         let mut command = network.run_with_hosts(index, hosts.path(), Path::new("sh"));
-        command.args(["-c", &format!("HOSTNAME=kv-{index}; {script}")]);
+        command.args(["-c", &pod_script(index, binary())]);
         command.env("KVSTORE_BIND", "0.0.0.0").env("KVSTORE_PASSWORD_FILE", password.path());
         command.env("KVSTORE_DATA_DIR", folder.path().join(index.to_string()));
-        network.serve(index, command)
-    });
+        pods.push(network.serve(index, command));
+    }
 
     for pod in &pods {
         wait_until_ready(pod);
     }
+}
+
+/// Returns the manifest's script for the pod `kv-{index}`, with `program` in place of `kvstore`.
+/// It begins by setting `HOSTNAME` and `NAMESPACE`, as Kubernetes would.
+fn pod_script(index: usize, program: &Path) -> String {
+    let manifest = code_blocks(OPERATIONS, "yaml").remove(1);
+    let (_, from_script) = manifest.split_once("- |\n").expect("the pods have a script");
+    let (script, variables) = from_script.split_once("env:").expect("the variables follow it");
+
+    // Kubernetes sets `HOSTNAME` in every pod, but `NAMESPACE` only if the manifest asks for it.
+    let namespace = "{name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}";
+    assert!(variables.contains(namespace), "the pods are not told their namespace");
+
+    let script =
+        script.replace("exec kvstore", &format!("exec {}", shell_quote(program.display())));
+    format!("HOSTNAME=kv-{index}; NAMESPACE={NAMESPACE}; {script}")
 }
 
 /// The name has four addresses, and each half has the two nodes that are expected. But the other
