@@ -47,8 +47,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// An error reply becomes an [`Error::Refused`]. The reply to `EXEC` is a list, which may have
-    /// a [`Response::Error`] for a command that failed while the others took effect.
+    /// An error reply becomes an [`Error::Refused`], or an [`Error::OutcomeUnknown`] if it says
+    /// `outcome unknown`. The reply to `EXEC` is a list, which may have a [`Response::Error`] for a
+    /// command that failed while the others took effect.
     pub fn command(
         &mut self,
         args: impl IntoIterator<Item = impl AsRef<[u8]>>,
