@@ -12,20 +12,19 @@ use kvstore::events;
 use kvstore::log_queue::LogQueue;
 use kvstore::tools::stdio;
 
-/// Starts logging to stderr, at the levels given in `RUST_LOG`.
+use super::arguments::CliCommand;
+
+const DEFAULT_FILTERS: &str = "info";
+
+/// Starts logging to stderr, at the levels that [`choose_filters`] gives for `command`.
 ///
 /// Each line names the thread that logged it; [`kvstore::node`] has a table of the threads. The
 /// most recent lines are also kept in memory for the web page.
-pub fn start_logging() -> io::Result<LogQueue> {
+pub fn start_logging(command: &CliCommand) -> io::Result<LogQueue> {
     let log = LogQueue::start(stdio::stderr())?;
 
-    let filters = match env::var("RUST_LOG") {
-        Ok(filters) if !filters.is_empty() => filters,
-        _ => "info".to_string(),
-    };
-
     let mut builder = env_logger::Builder::new();
-    builder.parse_filters(&filters);
+    builder.parse_filters(&choose_filters(command));
     builder.target(Target::Pipe(Box::new(log.clone())));
     builder.format(|out, record| {
         let time = log_time(SystemTime::now());
@@ -39,6 +38,17 @@ pub fn start_logging() -> io::Result<LogQueue> {
     let max_level = logger.filter();
     events::install(logger, max_level);
     Ok(log)
+}
+
+/// Returns the filters in `RUST_LOG`, except for `inspect`. Its warnings say what the listing
+/// lacks, so a variable that was meant for the server must not hide them.
+fn choose_filters(command: &CliCommand) -> String {
+    let is_inspect = matches!(command, CliCommand::Inspect { .. });
+
+    match env::var("RUST_LOG") {
+        Ok(filters) if !filters.is_empty() && !is_inspect => filters,
+        _ => DEFAULT_FILTERS.to_string(),
+    }
 }
 
 /// Makes a panic in any thread abort the process.
