@@ -27,7 +27,7 @@ use super::shell::{quote_for_terminal, read_backup_keys};
 use super::stdio;
 use crate::base::dates::format_unix_ms;
 use crate::base::error::{Error, Result};
-use crate::startup::listing::{Detail, Line, ListedKey, list_directory};
+use crate::startup::listing::{Detail, Line, ListedKey, ListedVersion, list_directory};
 
 /// What the field with an expiry time begins with.
 const EXPIRY_LABEL: &str = "expires=";
@@ -61,12 +61,27 @@ fn list(path: &Path, output: &mut impl Write) -> Result<()> {
 
 fn write_line(output: &mut impl Write, line: &Line) -> io::Result<()> {
     let Line { location, version, kind, detail } = line;
+    let version = format_version(*version);
     write!(output, "{} {} {version} {kind}", location.file, location.offset)?;
 
     match detail {
         Detail::Nothing => writeln!(output),
         Detail::Text(text) => writeln!(output, " {text}"),
         Detail::Key(key) => writeln!(output, " {}", format_key(key)),
+    }
+}
+
+/// Formats the third and the fourth column of a line.
+fn format_version(version: ListedVersion) -> String {
+    match version {
+        ListedVersion::None => "- -".into(),
+        // After a `+`, `date` would read the counter as a time zone. The fixed widths make `sort`
+        // put the versions in order.
+        ListedVersion::Eventual { wall_ms, counter, run_id } => {
+            format!("{}/{counter:05} {run_id:016x}", format_unix_ms(wall_ms))
+        }
+        ListedVersion::Entry(id) => format!("{}@{} -", id.index, id.term),
+        ListedVersion::ReplacedEntry(id) => format!("{}@{} replaced", id.index, id.term),
     }
 }
 

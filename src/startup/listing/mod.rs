@@ -30,10 +30,9 @@ use std::path::Path;
 use log::warn;
 
 use self::final_log::FinalLog;
-use crate::base::dates::format_unix_ms;
 use crate::base::error::{Error, Result};
 use crate::base::key_prefix::split_stored_key;
-use crate::base::types::timestamp_from_millis;
+use crate::base::types::{RunId, timestamp_from_millis};
 use crate::consensus::state_machine::records::{RaftRecord, changes};
 use crate::consensus::wal_format::{DiskRecord, decode_all};
 use crate::durability::inspection::describe_corruption;
@@ -43,19 +42,37 @@ use crate::store::expiry_update::{EncodedUpdate, decode_log};
 use crate::store::record::Record;
 use crate::store::version::Version;
 
-/// Fills the two columns of [`Line::version`] for a record that has no version.
-const NO_VERSION: &str = "- -";
-
 /// One line of a listing.
 pub struct Line<'a> {
     /// Where the record's frame begins.
     pub location: Location,
-    /// Two columns: a timestamp and a run id, or in Raft mode an entry's id and its status.
-    pub version: &'a str,
+    /// Where the record stands in the order of writes.
+    pub version: ListedVersion,
     /// What kind of record this is, such as `SET`.
     pub kind: &'static str,
     /// The rest of the line.
     pub detail: Detail<'a>,
+}
+
+/// What orders a record among the others.
+#[derive(Clone, Copy)]
+pub enum ListedVersion {
+    /// The record has no version, as with a vote or a torn write.
+    None,
+    /// The version of a write in eventual mode: the two parts of its timestamp, and its origin.
+    Eventual { wall_ms: u64, counter: u64, run_id: RunId },
+    /// The record belongs to this entry of the Raft log.
+    Entry(EntryId),
+    /// The record belongs to an entry that a later leader has overruled.
+    ReplacedEntry(EntryId),
+}
+
+impl ListedVersion {
+    fn from_eventual(version: Version) -> Self {
+        let wall_ms = version.wall_ms();
+        let counter = version.timestamp() - timestamp_from_millis(wall_ms);
+        ListedVersion::Eventual { wall_ms, counter, run_id: version.run_id() }
+    }
 }
 
 /// What follows the kind of a record.
@@ -146,11 +163,9 @@ impl ExtentLister<'_, '_> {
                     "{file}: found a torn write at offset {offset}, which is normal after a crash \
                      or while the node is writing; the last {len} bytes are not listed"
                 );
-                self.emit_text(NO_VERSION, "TORN", format!("{len} bytes"))
+                self.emit_unversioned("TORN", format!("{len} bytes"))
             }
-            Extent::Corrupt { len } => {
-                self.emit_text(NO_VERSION, "CORRUPT", format!("{len} bytes"))
-            }
+            Extent::Corrupt { len } => self.emit_unversioned("CORRUPT", format!("{len} bytes")),
         }
     }
 
@@ -171,14 +186,14 @@ impl ExtentLister<'_, '_> {
     }
 
     fn list_eventual_record(&mut self, update: EncodedUpdate) -> Result<()> {
-        let version = format_eventual_version(update.record.version);
+        let version = ListedVersion::from_eventual(update.record.version);
         if !update.is_expiry_update {
-            return self.list_write(&version, update.record);
+            return self.list_write(version, update.record);
         }
 
         // In place of the value, an expiry update has only its hash.
         let key = ListedKey { value: None, ..ListedKey::from_record(update.record) };
-        self.emit(&version, "TTL", Detail::Key(key))
+        self.emit(version, "TTL", Detail::Key(key))
     }
 
     fn list_raft_record(&mut self, record: DiskRecord) -> Result<()> {
@@ -186,46 +201,46 @@ impl ExtentLister<'_, '_> {
             DiskRecord::Wal(WalRecord::Entry(entry)) => self.list_entry(&entry),
             DiskRecord::Wal(WalRecord::HardState { term, voted_for }) => {
                 let vote = voted_for.map_or("none".into(), |id| format!("{id:016x}"));
-                self.emit_text(NO_VERSION, "TERM", format!("{term} vote={vote}"))
+                self.emit_unversioned("TERM", format!("{term} vote={vote}"))
             }
             DiskRecord::SnapshotMarker(number) => {
-                self.emit_text(NO_VERSION, "SNAPSHOT", number.to_string())
+                self.emit_unversioned("SNAPSHOT", number.to_string())
             }
-            DiskRecord::CommitMarker(index) => {
-                self.emit_text(NO_VERSION, "COMMIT", index.to_string())
-            }
-            DiskRecord::Base(EntryId { index, term }, members) => {
-                self.emit_text(&format!("{index}@{term} -"), "BASE", format_members(&members))
+            DiskRecord::CommitMarker(index) => self.emit_unversioned("COMMIT", index.to_string()),
+            DiskRecord::Base(id, members) => {
+                self.emit(ListedVersion::Entry(id), "BASE", describe_members(&members))
             }
             DiskRecord::Store(record) => {
                 let index = record.version.raft_index();
                 let term = record.version.raft_term();
-                self.list_write(&format!("{index}@{term} -"), record)
+                self.list_write(ListedVersion::Entry(EntryId { index, term }), record)
             }
         }
     }
 
     fn list_entry(&mut self, entry: &Entry) -> Result<()> {
-        let Entry { index, term, .. } = *entry;
-        let is_in_log = self.final_log.contains(EntryId { index, term });
-        let status = if is_in_log { "-" } else { "replaced" };
-        let version = format!("{index}@{term} {status}");
+        let id = EntryId { index: entry.index, term: entry.term };
+        let version = if self.final_log.contains(id) {
+            ListedVersion::Entry(id)
+        } else {
+            ListedVersion::ReplacedEntry(id)
+        };
 
         match &entry.payload {
-            Payload::Noop => self.emit(&version, "NOOP", Detail::Nothing),
+            Payload::Noop => self.emit(version, "NOOP", Detail::Nothing),
             Payload::Membership(members) => {
-                self.emit_text(&version, "MEMBERS", format_members(members))
+                self.emit(version, "MEMBERS", describe_members(members))
             }
             // A request that changes nothing, such as a failed `SET … NX`, still gets an entry.
             Payload::Command(records) if records.is_empty() => {
-                self.emit(&version, "EMPTY", Detail::Nothing)
+                self.emit(version, "EMPTY", Detail::Nothing)
             }
             Payload::Command(_) => {
                 for change in changes(entry) {
                     match change {
-                        RaftRecord::Key(record) => self.list_write(&version, record)?,
+                        RaftRecord::Key(record) => self.list_write(version, record)?,
                         RaftRecord::FlushAll(_) => {
-                            self.emit(&version, "FLUSHALL", Detail::Nothing)?;
+                            self.emit(version, "FLUSHALL", Detail::Nothing)?;
                         }
                     }
                 }
@@ -235,7 +250,7 @@ impl ExtentLister<'_, '_> {
     }
 
     /// Lists a value or a tombstone, in either mode.
-    fn list_write(&mut self, version: &str, record: Record) -> Result<()> {
+    fn list_write(&mut self, version: ListedVersion, record: Record) -> Result<()> {
         let kind = match record {
             Record { value: Some(_), .. } => "SET",
             Record { value: None, expiry_ms: Some(_), .. } => "EXPIRED",
@@ -244,11 +259,11 @@ impl ExtentLister<'_, '_> {
         self.emit(version, kind, Detail::Key(ListedKey::from_record(record)))
     }
 
-    fn emit_text(&mut self, version: &str, kind: &'static str, text: String) -> Result<()> {
-        self.emit(version, kind, Detail::Text(text))
+    fn emit_unversioned(&mut self, kind: &'static str, text: String) -> Result<()> {
+        self.emit(ListedVersion::None, kind, Detail::Text(text))
     }
 
-    fn emit(&mut self, version: &str, kind: &'static str, detail: Detail) -> Result<()> {
+    fn emit(&mut self, version: ListedVersion, kind: &'static str, detail: Detail) -> Result<()> {
         (self.on_line)(Line { location: self.location, version, kind, detail })
     }
 
@@ -262,19 +277,9 @@ impl ExtentLister<'_, '_> {
     }
 }
 
-/// Formats a version as `TIME/COUNTER RUN_ID`.
-///
-/// After a `+`, `date` would read the counter as a time zone. The fixed widths make `sort` put the
-/// versions in order.
-fn format_eventual_version(version: Version) -> String {
-    let time = format_unix_ms(version.wall_ms());
-    let counter = version.timestamp() - timestamp_from_millis(version.wall_ms());
-    format!("{time}/{counter:05} {:016x}", version.run_id())
-}
-
 /// Formats a membership on one line. Its decoder has accepted only printable addresses.
-fn format_members(members: &Membership) -> String {
-    members.encode().trim_end().replace('\n', ", ")
+fn describe_members(members: &Membership) -> Detail<'static> {
+    Detail::Text(members.encode().trim_end().replace('\n', ", "))
 }
 
 #[cfg(test)]
