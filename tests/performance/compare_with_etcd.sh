@@ -171,9 +171,9 @@ median() { awk -v column="$2" '{ print $column }' "$work/$1.figures" | sort -n |
 # print_row NAME FIGURES OTHER_FIGURES
 print_row() {
     awk -v name="$1" -v rate="$(median "$2" 1)" -v other_rate="$(median "$3" 1)" -v p50="$(median "$2" 2)" \
-        -v other_p50="$(median "$3" 2)" -v load="$(median "$2" 3)" -v other_load="$(median "$3" 3)" 'BEGIN {
+        -v other_p50="$(median "$3" 2)" -v share="$(median "$2" 3)" -v other_share="$(median "$3" 3)" 'BEGIN {
             printf "| %s | %d | %d | %.2f | ", name, rate, other_rate, rate / other_rate
-            if (load) printf "%.2f / %.2f | %d %% / %d %% |\n", p50, other_p50, load, other_load
+            if (share) printf "%.2f / %.2f | %d %% / %d %% |\n", p50, other_p50, share, other_share
             else print "| |"
         }' | sed -E ':again; s/([0-9])([0-9]{3})( \||,)/\1,\2\3/; t again'
     rm "$work/$2.figures" "$work/$3.figures"
