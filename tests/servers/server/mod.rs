@@ -26,6 +26,7 @@
 //! What the program prints:
 //!
 //! - `--help` fits the screen, and its examples are valid: `help.rs`.
+//! - The examples of the tools do what their descriptions say: `help_examples.rs`.
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
 //!
@@ -36,6 +37,7 @@ mod blocked_output;
 mod connection_state;
 mod connections;
 mod help;
+mod help_examples;
 mod joined_by_script;
 mod latency;
 mod limits;
