@@ -50,10 +50,15 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the nodes, and waits until they are ready.
     pub fn start(setup: Setup) -> Cluster {
+        Cluster::start_with_request_timeout(setup, WAIT_TIMEOUT)
+    }
+
+    pub fn start_with_request_timeout(setup: Setup, request_timeout: Duration) -> Cluster {
         let directory = TempDir::new().unwrap();
         let first_port = free_ports(3);
         let ports = [first_port, first_port + 1, first_port + 2];
-        let [first, mut second, third] = ports.map(|port| configure(port, &directory));
+        let [first, mut second, third] =
+            ports.map(|port| configure(port, &directory, request_timeout));
 
         // The Raft founder with the lowest port becomes the leader.
         let configurations = match setup {
@@ -126,14 +131,14 @@ impl Drop for Cluster {
     }
 }
 
-/// The timeouts are long, so that even on a busy machine no role changes and no request times out.
-fn configure(port: u16, directory: &TempDir) -> Configuration {
+/// The other timeouts are long, so that even on a busy machine no role changes and no link breaks.
+fn configure(port: u16, directory: &TempDir, request_timeout: Duration) -> Configuration {
     let mut configuration = Configuration { port, ..Configuration::default() };
     configuration.data_dir = Some(directory.path().join(port.to_string()));
     configuration.fsync = FsyncPolicy::Never;
     configuration.replication.fault_injection = true;
     configuration.raft.election_timeout = WAIT_TIMEOUT;
-    configuration.raft.request_timeout = WAIT_TIMEOUT;
+    configuration.raft.request_timeout = request_timeout;
     configuration.limits.link_reply_timeout = WAIT_TIMEOUT;
     configuration
 }

@@ -66,6 +66,24 @@ fn a_second_wait_in_one_batch_covers_the_newer_write_in_raft_mode() {
     check_second_wait(Setup::RaftLeaderOfThree);
 }
 
+/// The follower is up to date again, but the write has never left it.
+#[test]
+fn no_peer_counts_for_a_batch_that_has_failed() {
+    let cluster = Cluster::start_with_request_timeout(Setup::RaftFollower, Duration::from_secs(1));
+    let node = cluster.node();
+    let mut operator = RawConnection::connect(cluster.servers[0].address.port());
+    let state = &mut ConnectionState::default();
+
+    // A follower only buffers this write, so it is the wait that fails to send it.
+    node.execute(&Operation::put(b"k", b"v"), state).unwrap();
+    operator.check("PARTITION * -> +OK");
+    assert_eq!(node.wait_for_peers(state, 1, Duration::ZERO), 0);
+
+    operator.check("HEAL -> +OK");
+    assert_eq!(node.wait_for_peers(state, 1, WAIT_TIMEOUT), 0);
+    node.commit(state).expect_err("the batch has failed");
+}
+
 /// Cuts one peer off between two writes, and checks that it counts only for the first.
 fn check_second_wait(setup: Setup) {
     const SHORT_WAIT: Duration = Duration::from_millis(100);
