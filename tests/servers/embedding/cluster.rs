@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::time::Duration;
 
+use kvstore::command::operation::CurrentValue;
 use kvstore::config::{FsyncPolicy, Settings};
 use kvstore::node::ConnectionState;
 use kvstore::node::databases::prefix_keys;
@@ -35,6 +36,12 @@ pub enum Setup {
 pub struct Stored {
     pub value: Vec<u8>,
     pub expiry_ms: Option<u64>,
+}
+
+impl Stored {
+    pub fn as_current(&self) -> CurrentValue<'_> {
+        CurrentValue { value: &self.value, expiry_ms: self.expiry_ms }
+    }
 }
 
 /// The values of all databases, by their keys with the prefix.

@@ -10,7 +10,7 @@
 //! `SEED` chooses other arguments.
 
 use kvstore::Node;
-use kvstore::command::operation::{Action, Change, CurrentValue, Mutation, Operation};
+use kvstore::command::operation::{Action, Change, Mutation, OpResult, Operation};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::node::{ConnectionState, cluster_time_ms};
 use kvstore::random::Random;
@@ -249,7 +249,18 @@ impl Trial {
         let needs_raft =
             method.compares_version() || steps.iter().any(Mutation::is_read_modify_write);
 
-        exceeds_a_limit || (needs_raft && self.setup == Setup::EventualPair)
+        // A compare-and-set returns no result, so it has to fail in place of its operation.
+        let reports_its_result = method.compares_version() && self.is_inapplicable(&steps[0]);
+
+        exceeds_a_limit || reports_its_result || (needs_raft && self.setup == Setup::EventualPair)
+    }
+
+    fn is_inapplicable(&self, step: &Mutation) -> bool {
+        let Mutation::Key(operation) = step else { return false };
+        let current = self.expected.get(operation.key).map(Stored::as_current);
+
+        let (_change, result) = operation.evaluate(current, cluster_time_ms());
+        matches!(result, OpResult::Error(_))
     }
 
     fn finish(mut self) {
@@ -290,9 +301,7 @@ fn apply(steps: &[Mutation], data: &mut Data) {
             continue;
         };
 
-        let current = data
-            .get(operation.key)
-            .map(|stored| CurrentValue { value: &stored.value, expiry_ms: stored.expiry_ms });
+        let current = data.get(operation.key).map(Stored::as_current);
         if let Action::SkipIfExists(count) = operation.action
             && current.is_some()
         {

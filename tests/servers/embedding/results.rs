@@ -8,7 +8,7 @@ use kvstore::node::transaction::Watched;
 
 use super::calls::Method;
 use super::cluster::{Cluster, Setup, read};
-use crate::common::{RawConnection, WAIT_TIMEOUT};
+use crate::common::{RawConnection, WAIT_TIMEOUT, assert_has};
 
 const WANTS_RESULTS: bool = true;
 
@@ -25,6 +25,17 @@ fn each_step_after_a_read_is_executed_and_gets_its_own_kind_of_result() {
 
     let results = cluster.node().execute_many(&[exists, get], WANTS_RESULTS, state).unwrap();
     assert_eq!(results, [OpResult::Integer(1), OpResult::Bytes(b"v".into())]);
+}
+
+#[test]
+fn a_compare_and_set_fails_if_its_operation_cannot_be_applied() {
+    let cluster = Cluster::start(Setup::LoneOnDisk);
+    let operation = Operation { key: b"k", action: Action::IncrByFloat(b"word") };
+
+    let state = &mut ConnectionState::default();
+    let result = cluster.node().execute_if_version(None, &operation, state);
+
+    assert_has(result.unwrap_err().to_string(), "not a valid float");
 }
 
 /// In eventual mode, a delete is recorded even if the key is missing, because a node that joins may
