@@ -143,6 +143,8 @@ fn a_stored_expiry_time_above_the_largest_counts_as_the_largest() {
 
         let latest = Response::Integer(i64::MAX);
         assert_eq!(client.command(["PEXPIRETIME", final_key]).unwrap(), latest, "{command:?}");
+        let shortened = client.command(["PEXPIREAT", final_key, &i64::MAX.to_string(), "LT"]);
+        assert_eq!(shortened.unwrap(), Response::Integer(0), "{command:?}");
         let exported = client.command(["MGETPXAT", final_key]).unwrap();
         assert_eq!(exported, Response::Array(vec![Response::Bulk(b"v".into()), latest]));
         server.stop().unwrap();

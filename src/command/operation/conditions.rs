@@ -6,6 +6,10 @@
 
 use crate::base::numbers::saturating_i64;
 
+/// The latest expiry time. Replies and backups have the time as an `i64`, so a later one counts as
+/// this one.
+const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
+
 /// When a new value expires, as the client requested it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
@@ -20,8 +24,8 @@ pub enum Expiry {
 }
 
 impl Expiry {
-    /// Returns the expiry that gives a value the time of a stored record. A record may have a time
-    /// above `i64::MAX`, which counts as the latest one.
+    /// Returns the expiry that gives a value the time of a stored record, which may be above
+    /// [`EXPIRY_MS_MAX`].
     pub(crate) fn from_stored(expiry_ms: Option<u64>) -> Expiry {
         match expiry_ms {
             Some(expiry_ms) => Expiry::At(saturating_i64(expiry_ms)),
@@ -30,16 +34,11 @@ impl Expiry {
     }
 
     /// Returns the time at which the new value expires, or `None` if it never does.
-    ///
-    /// A new time is at most `i64::MAX`, because replies and backups have it as an `i64`.
     pub(super) fn resolve(self, old_expiry_ms: Option<u64>, now_ms: u64) -> Option<u64> {
         match self {
             Expiry::Never => None,
             Expiry::Keep => old_expiry_ms,
-            Expiry::After(ttl_ms) => {
-                let expiry_ms = now_ms.saturating_add_signed(ttl_ms);
-                Some(expiry_ms.min(i64::MAX as u64))
-            }
+            Expiry::After(ttl_ms) => Some(now_ms.saturating_add_signed(ttl_ms).min(EXPIRY_MS_MAX)),
             Expiry::At(expiry_ms) => Some(expiry_ms.max(0) as u64),
         }
     }
@@ -68,7 +67,7 @@ impl ExpiryCondition {
     /// Returns whether the expiry may change from `old` to `new`.
     pub(super) fn allows(self, old: Option<u64>, new: Option<u64>) -> bool {
         // For comparisons, a value without an expiry expires at the end of time.
-        let old_ms = old.unwrap_or(u64::MAX);
+        let old_ms = old.map_or(u64::MAX, |old_ms| old_ms.min(EXPIRY_MS_MAX));
         let new_ms = new.unwrap_or(u64::MAX);
 
         match self {
