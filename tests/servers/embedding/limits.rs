@@ -54,6 +54,34 @@ fn a_lone_node_in_memory_stores_a_key_that_is_too_long_but_no_empty_one() {
     assert_eq!(execute(node, Operation::put(b"", b"v")), Err("key is empty".into()));
 }
 
+/// Such a node may have stored the key before its peer joined.
+#[test]
+fn an_in_memory_node_with_a_peer_only_reads_a_key_that_is_too_long() {
+    let cluster = Cluster::start(Setup::EventualPair);
+    let answer = ResultKind::Flag;
+    let action = Action::SetExpiry { expiry: Expiry::Never, only: ExpiryCondition::Always, answer };
+
+    let read = execute(cluster.node(), Operation::read(LONG_KEY, answer));
+    let change = execute(cluster.node(), Operation { key: LONG_KEY, action });
+
+    assert_eq!(read, Ok(OpResult::Integer(0)));
+    assert_has(change.unwrap_err(), "key too long");
+}
+
+#[test]
+fn a_value_that_is_too_long_does_not_replace_an_existing_one() {
+    let cluster = Cluster::start(Setup::LoneOnDisk);
+    execute(cluster.node(), Operation::put(b"k", b"v")).unwrap();
+
+    // Zeros that are never read take no memory.
+    let value = &vec![0; VALUE_BYTES_MAX + 1];
+    let answer = ResultKind::Flag;
+    let action = Action::Set { value, expiry: Expiry::Never, must_exist: Some(true), answer };
+    let result = execute(cluster.node(), Operation { key: b"k", action });
+
+    assert_has(result.unwrap_err(), "value too long");
+}
+
 #[test]
 #[ignore = "stores a value of 64 MiB"]
 fn a_lone_node_in_memory_stores_any_value_whose_length_fits_into_a_record_in_ci() {
