@@ -6,8 +6,8 @@ use super::ledger::Ledger;
 use super::operator::Operator;
 use super::page::Passage;
 use crate::common::{
-    Node, Server, get, signal, start_linked, wait_for_peer_state, wait_for_peers, wait_until,
-    wait_until_ready,
+    Node, Server, get, have, require, signal, start_linked, wait_for_peer_state, wait_for_peers,
+    wait_until, wait_until_ready,
 };
 use crate::replication::wrong_clock::{DAY_MS, WrongClock};
 
@@ -67,6 +67,7 @@ fn future_records_are_merged_although_a_node_was_down_and_the_collector_crashes(
 #[test]
 #[ignore = "restarts a cluster"]
 fn a_value_that_loses_to_a_future_record_is_rescued() {
+    require!(have("awk", "mawk"));
     let Some(clock) = WrongClock::create(0) else { return };
     let procedure = Passage::section("Timestamps in the future");
     let mut operator = Operator::new();

@@ -36,9 +36,15 @@ impl Key {
         Key { database, name: name.into() }
     }
 
-    /// Deletes the key from `node`, without telling any ledger.
-    pub fn delete_from(&self, node: &Server) {
-        write_until_acknowledged(node, self.database, &[b"DEL", &self.name]);
+    /// Parses a line such as `db2 "first\x20name"`, in the notation of `kvstore inspect`.
+    pub fn parse(line: &str) -> Key {
+        let (database, name) = line.split_once(' ').expect("a database and a key");
+        let database = database.strip_prefix("db").unwrap().parse().unwrap();
+
+        match name.strip_prefix('"') {
+            Some(rest) => Key::new(database, unescape(rest.strip_suffix('"').unwrap())),
+            None => Key::new(database, name),
+        }
     }
 }
 
@@ -98,9 +104,8 @@ impl Ledger {
 
     /// Deletes a key of database 0.
     pub fn delete(&mut self, node: &Server, key: &str) {
-        let key = Key::new(0, key);
-        key.delete_from(node);
-        self.values.remove(&key);
+        write_until_acknowledged(node, 0, &[b"DEL", key.as_bytes()]);
+        self.values.remove(&Key::new(0, key));
     }
 
     fn write(&mut self, node: &Server, key: Key, value: Value) {
@@ -143,20 +148,9 @@ impl Ledger {
         Ok(Ledger { values })
     }
 
-    /// Returns the keys of this ledger that `other` lacks.
-    pub fn keys_missing_in(&self, other: &Ledger) -> Vec<&Key> {
-        self.values.keys().filter(|key| !other.values.contains_key(key)).collect()
-    }
-
-    /// Returns the keys that `other` has too, but with another value or expiry time.
-    pub fn keys_changed_in(&self, other: &Ledger) -> Vec<&Key> {
-        let mut keys = Vec::new();
-        for (key, value) in &self.values {
-            if other.values.get(key).is_some_and(|other_value| other_value != value) {
-                keys.push(key);
-            }
-        }
-        keys
+    /// Returns whether both ledgers lack `key`, or have the same value and expiry time for it.
+    pub fn agrees_with(&self, other: &Ledger, key: &Key) -> bool {
+        self.values.get(key) == other.values.get(key)
     }
 
     /// Waits until `node` is ready, and has these keys, values and expiry times, and no others.
@@ -177,6 +171,28 @@ impl fmt::Display for Ledger {
         }
         Ok(())
     }
+}
+
+/// Returns the bytes that `text` stands for between the quotes of a listing.
+fn unescape(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut rest = text;
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        let (byte, escape_len) = match escape.as_bytes()[0] {
+            b'n' => (b'\n', 1),
+            b'r' => (b'\r', 1),
+            b't' => (b'\t', 1),
+            b'x' => (u8::from_str_radix(&escape[1..3], 16).unwrap(), 3),
+            quote_or_backslash => (quote_or_backslash, 1),
+        };
+
+        bytes.extend(plain.as_bytes());
+        bytes.push(byte);
+        rest = &escape[escape_len..];
+    }
+
+    bytes.extend(rest.as_bytes());
+    bytes
 }
 
 fn connect(node: &Server, database: u32) -> Result<Client> {

@@ -9,8 +9,8 @@ use super::operator::Operator;
 use super::page::Passage;
 use super::raft::{force_best_survivor, start_raft_nodes};
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, assert_has, assert_ok, get,
-    member_named_in, peer_row, query, remove_member, replication_field, start_linked,
+    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, assert_has, assert_ok, get, have,
+    member_named_in, peer_row, query, remove_member, replication_field, require, start_linked,
     wait_for_field, wait_for_peer_state, wait_for_peers, wait_until, wait_until_not_ready,
     wait_until_ready,
 };
@@ -22,6 +22,7 @@ fn procedure() -> Passage {
 /// A restart would lose the node's writes for good, because only its memory has them.
 #[test]
 fn a_removed_in_memory_node_rejoins_without_losing_its_unsent_writes() {
+    require!(have("awk", "mawk"));
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
     let nodes = [Node::disk(), Node::memory()].map(|node| node.with(&[FAULT_INJECTION]));
@@ -90,6 +91,7 @@ fn a_copy_of_a_running_member_rejoins_and_its_original_stays_a_member() {
 #[test]
 #[ignore = "waits until a tombstone is dropped"]
 fn an_old_copy_rejoins_with_its_new_write_but_without_a_deleted_key() {
+    require!(have("awk", "mawk"));
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
     let [healthy, mut original] = start_linked([Node::disk(), Node::disk()]);
@@ -138,6 +140,7 @@ fn a_voter_that_has_lost_its_disk_rejoins() {
 #[test]
 #[ignore = "restarts a cluster"]
 fn a_diverged_node_rejoins_although_it_cannot_be_exported() {
+    require!(have("awk", "mawk"));
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
 
@@ -185,6 +188,7 @@ fn a_diverged_node_rejoins_although_it_cannot_be_exported() {
 #[test]
 #[ignore = "restarts a cluster"]
 fn two_of_three_nodes_rejoin_after_forming_their_own_cluster_in_eventual_mode() {
+    require!(have("awk", "mawk"));
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
     let [first, second, mut survivor] = start_linked([(); 3].map(|()| Node::disk()));
@@ -216,6 +220,7 @@ fn two_of_three_nodes_rejoin_after_forming_their_own_cluster_in_eventual_mode() 
 #[test]
 #[ignore = "restarts a cluster twice"]
 fn two_of_three_nodes_rejoin_after_forming_their_own_cluster_in_raft_mode() {
+    require!(have("awk", "mawk"));
     let two_clusters = Passage::section("Two clusters");
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
@@ -244,6 +249,7 @@ fn two_of_three_nodes_rejoin_after_forming_their_own_cluster_in_raft_mode() {
 #[test]
 #[ignore = "restarts a cluster of five"]
 fn two_of_five_voters_rejoin_after_forming_their_own_cluster() {
+    require!(have("awk", "mawk"));
     let mut operator = Operator::new();
     let mut ledger = Ledger::default();
     let (mut strays, mut survivors) = split_raft_cluster(5, &mut ledger);
