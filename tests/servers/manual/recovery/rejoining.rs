@@ -59,7 +59,7 @@ fn a_removed_voter_rejoins_and_needs_no_rescue() {
 
     start_afresh(&mut operator, slice::from_mut(&mut removed), &healthy);
 
-    procedure().step(5).assert_says("unless it is a removed Raft node");
+    procedure().step(5).assert_says("In Raft mode, a removed or damaged node needs no rescue");
     operator.check(&procedure().step(6), &[removed, healthy, third], &ledger);
 }
 
@@ -315,7 +315,7 @@ fn assert_only_named_node_counts(strays: &[Node], survivors: &[Node]) {
 }
 
 /// Follows steps 1 to 4 for `nodes`, given that `healthy` has data.
-fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node) {
+pub fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node) {
     procedure().step(1).assert_says("| a healthy member | Go on with step 2.");
     wait_until_ready(healthy);
 
@@ -336,7 +336,7 @@ fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node) {
 }
 
 /// Follows step 3 for `node`, which is stopped.
-fn remove_old_ids(operator: &mut Operator, node: &Node, healthy: &Node) {
+pub fn remove_old_ids(operator: &mut Operator, node: &Node, healthy: &Node) {
     let step = procedure().step(3);
     step.assert_says("a row that has the node's address");
 
