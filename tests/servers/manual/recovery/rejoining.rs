@@ -86,6 +86,38 @@ fn a_copy_of_a_running_member_rejoins_and_its_original_stays_a_member() {
     }
 }
 
+/// The only two nodes have one id, and refuse each other. If the original had to be ready to count
+/// as healthy, step 1 could send the operator from each node to the other without end.
+#[test]
+#[ignore = "restarts two nodes in each mode"]
+fn a_copy_rejoins_with_its_own_writes_although_its_original_is_the_only_other_node() {
+    require!(have("awk", "mawk"));
+    let modes: [&[&str]; 2] = [&[], &["--raft", FAST_ELECTIONS]];
+    for options in modes {
+        let mut operator = Operator::new();
+        let mut ledger = Ledger::default();
+        let mut original = Node::disk().with(options).start();
+        ledger.write_batch(&original, "first");
+        original.stop();
+        let mut copy = original.copy().start();
+        ledger.write_batch(&copy, "unsent");
+        copy.stop();
+
+        original.seeds = vec![copy.address()];
+        copy.seeds = vec![original.address()];
+        original.restart();
+        copy.restart();
+        wait_for_peers(&original, "two running nodes have the id");
+
+        procedure().assert_says("or else the original. The node that you keep counts as healthy");
+        operator.save(&procedure().step(2), slice::from_mut(&mut copy));
+        restart_empty(&operator, slice::from_mut(&mut copy), &original);
+        rescue_from_export(&mut operator, &copy, &original, &ledger);
+
+        operator.check(&procedure().step(6), &[original, copy], &ledger);
+    }
+}
+
 /// A node is restored from an old copy, and accepts a write while its peer hangs. The copy also
 /// has a key that the cluster has deleted, and whose tombstone is gone.
 #[test]
@@ -338,7 +370,7 @@ pub fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node)
 /// Follows step 3 for `node`, which is stopped.
 pub fn remove_old_ids(operator: &mut Operator, node: &Node, healthy: &Node) {
     let step = procedure().step(3);
-    step.assert_says("a row that has the node's address");
+    step.assert_says("the rows that have the node's address");
 
     for id in list_ids_at(healthy, node) {
         operator.forget(&step, healthy, &id);
