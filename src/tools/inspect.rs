@@ -112,3 +112,17 @@ fn format_key(listed: &ListedKey) -> String {
 fn output_error(cause: io::Error) -> Error {
     io::Error::new(cause.kind(), format!("cannot write to standard output: {cause}")).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::EntryId;
+
+    #[test]
+    fn an_entry_is_shown_as_index_at_term_and_then_whether_it_was_replaced() {
+        let id = EntryId { index: 8, term: 2 };
+
+        assert_eq!(format_version(ListedVersion::Entry(id)), "8@2 -");
+        assert_eq!(format_version(ListedVersion::ReplacedEntry(id)), "8@2 replaced");
+    }
+}

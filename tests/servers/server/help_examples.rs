@@ -11,8 +11,8 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::common::{
-    FAST_ELECTIONS, Node, Server, assert_ok, binary, export, get, have, kvstore, require, run,
-    run_kvstore, wait_until_ready,
+    FAST_ELECTIONS, Node, Output, Server, assert_ok, binary, export, get, have, kvstore, require,
+    run, run_kvstore, wait_until_ready,
 };
 
 #[test]
@@ -35,7 +35,7 @@ fn the_examples_of_client_read_and_write_the_server_that_they_name() {
 
     examples.write_file("photo.jpg", "");
     examples.run("Get it back");
-    assert_eq!(fs::read(examples.folder.path().join("photo.jpg")).unwrap(), PHOTO);
+    assert_eq!(examples.read_file("photo.jpg"), PHOTO);
 
     let backup = export(&examples.other_server, "").success();
     for (file, name) in [("SET name Bob\n", "Bob"), (&backup, "Ann")] {
@@ -59,6 +59,12 @@ fn the_examples_of_export_back_up_restore_and_copy() {
 
     examples.run("Copy its data to another node");
     examples.other_server.connect().check("MGET name later -> ['Dylan', '1']");
+
+    // A failed export must not replace the last good backup.
+    let backup = examples.read_file("backup");
+    examples.default_node.kill();
+    examples.try_run("Back up the node").expect(1, "", "…");
+    assert_eq!(examples.read_file("backup"), backup);
 
     examples.leave_out("Copy its data to Redis"); // It needs a Redis.
     examples.assert_all_covered();
@@ -147,9 +153,19 @@ impl Examples {
         fs::write(self.folder.path().join(name), contents).unwrap();
     }
 
+    fn read_file(&self, name: &str) -> Vec<u8> {
+        fs::read(self.folder.path().join(name)).unwrap()
+    }
+
     /// Runs the example whose description begins with these words, and returns its output.
     #[track_caller]
     fn run(&mut self, description: &str) -> String {
+        self.try_run(description).success()
+    }
+
+    /// Like [`Self::run`], for an example that may fail.
+    #[track_caller]
+    fn try_run(&mut self, description: &str) -> Output {
         let command_line = self.cover(description);
         let commands: Vec<String> =
             command_line.split(" | ").map(|command| self.replace_address(command)).collect();
@@ -160,7 +176,7 @@ impl Examples {
         for (variable, _removed) in kvstore("").get_envs() {
             shell.env_remove(variable);
         }
-        run(&mut shell, "").success()
+        run(&mut shell, "")
     }
 
     #[track_caller]

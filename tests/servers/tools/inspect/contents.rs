@@ -57,7 +57,9 @@ fn replaying_a_listing_gives_the_data_in_raft_mode() {
     assert_has(write_and_compare(&node, &mut random), " FLUSHALL\n");
 
     restart_from_snapshot(&mut node);
-    assert_like(write_and_compare(&node, &mut random), "….raftsnapshot … - BASE cluster …");
+    let listing = write_and_compare(&node, &mut random);
+    let base = listing.lines().find(|line| line.contains(" BASE ")).unwrap();
+    assert_like(base, "….raftsnapshot …@… - BASE cluster …");
 }
 
 #[test]
