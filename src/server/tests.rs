@@ -15,11 +15,9 @@ use crate::base::locks::{lock, poll};
 use crate::base::metrics;
 use crate::client::{Client, Response};
 use crate::config::{Configuration, FsyncPolicy};
-use crate::node::Node;
 use crate::node::expiry::tests::{key_with_late_removal, postpone_removal};
 use crate::node::status::PeerCommand;
-use crate::store::record::Record;
-use crate::store::version::Version;
+use crate::node::{Node, Record, Version};
 
 /// A timeout that never expires during a test. A stop that waited for it would fail.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -129,6 +127,8 @@ fn a_stored_expiry_time_above_the_largest_counts_as_the_largest() {
         let mut configuration = in_memory();
         configuration.limits.seeds_timeout = Duration::ZERO;
         let server = start(configuration);
+
+        // No request can create this record, so put it into the store as recovery would.
         let version = Version { time: 1, origin: 1 };
         let expiry_ms = Some(i64::MAX as u64 + 1);
         server.node.store.apply_record(&Record {
