@@ -1,11 +1,14 @@
-//! Which version a leader watches while a key's latest write is not committed yet.
+//! What a transaction watches while a key's latest write is not in the node's store yet.
 
 use super::clients::{TestClient, serve_clients, write};
-use super::links::{commit_all, depose_by_writing, elect, elected_leader};
+use super::links::{
+    FOLLOWER_TERM, TestLink, commit_all, depose, depose_by_writing, elect, elected_leader,
+    follower_of_node_2,
+};
 use super::*;
 use crate::command::operation::{Mutation, Operation};
 use crate::node::ConnectionState;
-use crate::node::transaction::Watched;
+use crate::node::transaction::{OpResults, Watched};
 
 #[test]
 fn renames_build_on_uncommitted_writes_and_share_their_commit() {
@@ -77,4 +80,99 @@ fn watch_waits_until_the_version_that_it_takes_is_committed() {
     commit_all(&leader, &mut link);
     let results = client.result().expect("the node is the leader");
     assert!(results.is_some(), "a write before the WATCH has aborted the transaction");
+}
+
+/// Watches the missing key `inbox`. `READONLY` spares a follower the wait for its leader.
+fn watch_inbox(member: &TestNode) -> Watched {
+    let state = &mut ConnectionState::default();
+    state.set_allows_stale_reads(true);
+
+    let mut watched = Watched::default();
+    serve_clients(member).watch([&b"inbox"[..]].into_iter(), &mut watched, state).unwrap();
+    watched
+}
+
+/// Starts the `EXEC` of a write, on a connection that has sent `READONLY`.
+fn start_exec(member: &TestNode, watched: Watched) -> TestClient<OpResults> {
+    let node = serve_clients(member);
+
+    TestClient::spawn(member, move |_| {
+        let state = &mut ConnectionState::default();
+        state.set_allows_stale_reads(true);
+        node.execute_watched(&watched, &[Mutation::Key(Operation::put(b"ann", b"100"))], state)
+    })
+}
+
+fn log_in_which_inbox_comes_and_goes() -> Vec<Arc<Entry>> {
+    vec![
+        first_entry(FOLLOWER_TERM),
+        put_entry(2, FOLLOWER_TERM, "inbox", "100"),
+        delete_entry(3, FOLLOWER_TERM, "inbox"),
+    ]
+}
+
+/// Answers a follower's request for a read index, as a leader that has committed `log`.
+fn confirm_read(follower: &TestNode, link: &mut TestLink, log: &[Arc<Entry>]) {
+    let commit_index = last_id(log).index;
+    let round = link.give_read_index(commit_index);
+
+    let request = append_request(FOLLOWER_TERM, LOG_START, commit_index, log);
+    let request = AppendEntries { confirmed_read_round: round.number, ..request };
+    follower.append(&request).expect("accepted");
+}
+
+#[test]
+fn a_lagging_follower_catches_up_before_it_asks_its_trackers() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+
+    let client = start_exec(&follower, watch_inbox(&follower));
+    confirm_read(&follower, &mut link, &log_in_which_inbox_comes_and_goes());
+
+    assert_eq!(client.wait_for_result().unwrap(), None);
+}
+
+/// A program that embeds the node need not commit between its `WATCH` and its `EXEC`.
+#[test]
+fn exec_does_not_reuse_the_read_index_of_its_watch() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    let node = serve_clients(&follower);
+    let log = log_in_which_inbox_comes_and_goes();
+
+    let client = TestClient::spawn(&follower, move |_| {
+        let state = &mut ConnectionState::default();
+        let mut watched = Watched::default();
+        node.watch([&b"inbox"[..]].into_iter(), &mut watched, state)?;
+        node.execute_watched(&watched, &[], state)
+    });
+    confirm_read(&follower, &mut link, &log[..1]);
+    confirm_read(&follower, &mut link, &log);
+
+    assert_eq!(client.wait_for_result().unwrap(), None);
+}
+
+#[test]
+fn a_state_transfer_aborts_a_transaction_that_watches_a_missing_key() {
+    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
+    let log = log_in_which_inbox_comes_and_goes();
+    let watched = watch_inbox(&follower);
+
+    follower.receive_transfer(FOLLOWER_TERM, &log, last_id(&log)).expect("accepted");
+    follower.compact().expect("the snapshot is written");
+    let client = start_exec(&follower, watched);
+    confirm_read(&follower, &mut link, &log);
+
+    assert_eq!(client.wait_for_result().unwrap(), None);
+}
+
+/// The key may have come and gone under a later leader, of which this node knows nothing yet.
+#[test]
+fn a_leader_confirms_its_term_before_it_trusts_its_trackers() {
+    let (leader, _link) = elected_leader(&ModelDisk::default());
+
+    let client = start_exec(&leader, watch_inbox(&leader));
+    assert!(client.is_held_back(), "no follower has confirmed the term");
+    depose(&leader);
+
+    let error = client.wait_for_result().unwrap_err().to_string();
+    assert!(error.ends_with("(not stored)"), "{error}");
 }

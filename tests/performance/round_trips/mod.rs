@@ -24,6 +24,10 @@ use jobs::Job::{ExportCache, Request, StateTransfer, Transaction};
 /// What a rate limiter sends for each request of its application.
 const SCRIPT: &str = r#"EVAL 'return redis.call("INCR", KEYS[1])' 1 hits"#;
 
+/// Transactions that watch a key. An earlier job has stored `k`.
+const WATCH_PRESENT: &str = "WATCH k; MULTI; SET k v; EXEC";
+const WATCH_MISSING: &str = "WATCH nobody; MULTI; SET k v; EXEC";
+
 /// The most that a job may cost: the node that it uses, the job, and a limit for each kind of wait.
 struct Budget(Target, Job, &'static [(Cost, u64)]);
 
@@ -39,6 +43,8 @@ const BUDGETS: &[Budget] = &[
     Budget(Leader,   Request("SET k v"),         &[(Commits, 1), (ReadRounds, 0)]),
     Budget(Leader,   Request("GET k"),           &[(Commits, 0), (ReadRounds, 1)]),
     Budget(Leader,   Request(SCRIPT),            &[(Commits, 1), (ReadRounds, 0)]),
+    Budget(Leader,   Request(WATCH_PRESENT),     &[(Commits, 1), (ReadRounds, 0)]),
+    Budget(Leader,   Request(WATCH_MISSING),     &[(Commits, 1), (ReadRounds, 1)]),
     Budget(Leader,   Pipeline(100, "GET k"),     &[(Commits, 0), (ReadRounds, 5)]),
     Budget(Leader,   Pipeline(100, "INCR n"),    &[(Commits, 25)]),
     Budget(Leader,   Pipeline(100, SCRIPT),      &[(Commits, 50)]),
@@ -48,6 +54,8 @@ const BUDGETS: &[Budget] = &[
     Budget(Follower, Request("SET k v"),         &[(Forwards, 1), (Commits, 1), (ReadRounds, 0)]),
     Budget(Follower, Request("GET k"),           &[(Forwards, 1), (Commits, 0), (ReadRounds, 1)]),
     Budget(Follower, Request(SCRIPT),            &[(Forwards, 2), (Commits, 1)]),
+    Budget(Follower, Request(WATCH_PRESENT),     &[(Forwards, 2), (Commits, 1)]),
+    Budget(Follower, Request(WATCH_MISSING),     &[(Forwards, 3), (Commits, 1)]),
     Budget(Follower, Pipeline(100, "SET k v"),   &[(Forwards, 5)]),
     Budget(Follower, Transaction(100, "INCR n"), &[(Forwards, 1), (Commits, 1)]),
     Budget(Follower, Contend(100, SCRIPT),       &[(Forwards, 400)]),

@@ -7,6 +7,7 @@
 //! - No command reaches the keys of another database: `databases.rs`.
 //! - `RENAME` moves a value and its expiry time atomically: `rename.rs`.
 //! - A transaction takes effect completely or not at all: `transactions.rs`.
+//! - `EXEC` aborts if a watched key has changed, and otherwise commits: `watch.rs`.
 //! - A script is atomic, and returns the same result as in Redis: `scripts.rs`.
 //! - A script that is unsupported or never ends fails with an error: `script_limits.rs`.
 //!
@@ -22,3 +23,4 @@ mod rename;
 mod script_limits;
 mod scripts;
 mod transactions;
+mod watch;
