@@ -33,3 +33,5 @@ mod linearizability;
 mod linearizability_tests;
 #[path = "../performance/round_trips/mod.rs"]
 mod round_trips;
+#[path = "../serializability/mod.rs"]
+mod serializability;

@@ -6,6 +6,7 @@
 //! - A Raft node that is stopped or removed leaves no write in doubt: `departures.rs`.
 //! - The writes of a pipeline keep their order when the leader changes: `pipelines.rs`.
 //! - Transactions and increments are atomic, and never applied twice: `transactions.rs`.
+//! - Transactions over several keys are strictly serializable: `serializable/`.
 //! - A forwarded script has the guarantees of a forwarded write: `scripts.rs`.
 //! - In eventual mode, all nodes have the same data once the faults end: `convergence.rs`.
 //! - An error never denies a change, and no restart undoes a reply: `true_replies/`.
@@ -24,6 +25,7 @@ mod injection;
 mod outages;
 mod pipelines;
 mod scripts;
+mod serializable;
 mod silent_cuts;
 mod stale_reads;
 mod transactions;

@@ -208,7 +208,7 @@ fn check_one_minute_of_random_outages(versions: &[&Path], seed: u64) {
 
 /// Chooses faults for one or more nodes. The victims may be a majority, which the cluster cannot
 /// serve without, but has to recover from.
-fn choose_outage(cluster: &RaftCluster, random: &mut Random) -> Outage {
+pub fn choose_outage(cluster: &RaftCluster, random: &mut Random) -> Outage {
     const DURATION_MIN_MS: u64 = 100;
     const SHORT_OUTAGE_MS: u64 = 2_000;
     const LONG_OUTAGE_MS: u64 = 10_000;
