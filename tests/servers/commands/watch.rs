@@ -68,6 +68,20 @@ fn a_key_that_has_stayed_missing_aborts_nothing() {
     check_everywhere(&schedules, Exec::Commits);
 }
 
+#[test]
+fn a_watch_is_neither_a_hit_nor_a_miss() {
+    let alone = Node::memory().start();
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
+
+    for node in [&alone, &cluster[0], &cluster[1]] {
+        let mut connection = node.connect();
+        connection.check("SET k v; WATCH k nobody; GET k -> +OK; +OK; 'v'");
+
+        assert_eq!(connection.info_number("keyspace_hits"), 1);
+        assert_eq!(connection.info_number("keyspace_misses"), 0);
+    }
+}
+
 fn check_everywhere(schedules: &[impl AsRef<str>], expected: Exec) {
     let alone = Node::memory().start();
     let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
