@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 use super::clients::{script_call, serve_clients_with, set_request, write};
 use super::links::{TestLink, commit_all, depose, elect, elected_leader};
 use super::*;
+use crate::command::args::OwnedArgs;
 use crate::command::operation::{Mutation, Operation, ResultKind};
 use crate::config::VALUE_BYTES_MAX;
 use crate::consensus::clients::forward_script::{ScriptCall, ScriptOutcome};
@@ -13,11 +14,18 @@ use crate::consensus::clients::run_scripts::{Interpreter, ScriptResult, ScriptWr
 use crate::consensus::peer_requests::PeerRequests;
 use crate::consensus::state_machine::request::{AtomicRequest, FORWARD_BYTES_MAX, Proposal};
 use crate::lua;
-use crate::node::Node;
+use crate::node::{ConnectionState, Node};
 use crate::peers::messages::raft_messages::{AppendedRange, ForwardReply};
 
 const INCREMENT: &str = "return redis.call('INCR', 'k')";
 const READ: &str = "return redis.call('GET', 'k')";
+
+/// Scripts with several keys, each of which returns 1 if `k` exists.
+const SCRIPTS_THAT_ONLY_READ_K: [&str; 3] = [
+    "return redis.call('EXISTS', 'k', 'z')",
+    "return redis.call('EXISTS', 'a', 'k')",
+    "redis.call('SET', 'a', 1) return redis.call('EXISTS', 'k')",
+];
 
 const FOLLOWER_ID: NodeId = 3;
 const MEMORY_BYTES_MAX: u64 = 1_000;
@@ -237,6 +245,39 @@ fn a_script_whose_key_changes_during_its_run_is_run_again() {
 
     assert_eq!(reply.expect("the leader replies").results, [appended(":2")]);
     assert_eq!(scene.commit_and_read_key().as_deref(), Some("2"));
+}
+
+#[test]
+fn a_forwarded_script_is_run_again_if_a_key_that_it_only_reads_changes() {
+    for source in SCRIPTS_THAT_ONLY_READ_K {
+        let scene = Scene::start();
+        let has_interfered = Cell::new(false);
+
+        let reply = scene.forward_with(&[script(source)], |moment| {
+            if moment == Moment::BeforeAppend && !has_interfered.replace(true) {
+                scene.overwrite_key();
+            }
+        });
+
+        assert_eq!(reply.expect("the leader replies").results, [appended(":1")], "{source}");
+    }
+}
+
+/// The script of the leader's own client first reads the store, which lacks the uncommitted write.
+#[test]
+fn a_local_script_is_run_again_if_a_key_that_it_only_reads_has_changed() {
+    for source in SCRIPTS_THAT_ONLY_READ_K {
+        let scene = Scene::start();
+        scene.overwrite_key();
+
+        let request: OwnedArgs = ["EVAL", source, "0"].into_iter().map(str::as_bytes).collect();
+        let state = &mut ConnectionState::default();
+        let mut reply = Vec::new();
+        let encoder = &mut ReplyEncoder { out: &mut reply, format: ReplyFormat::Resp2 };
+        lua::execute_eval(request.as_args(), &scene.node, state, encoder).unwrap();
+
+        assert_eq!(reply, b":1\r\n", "{source}");
+    }
 }
 
 #[test]
