@@ -8,8 +8,8 @@
 //! The price is that the length of the file no longer shows whether it has changed, which tools
 //! such as `rsync` rely on. The file of [recent frames](super::recent_frames) makes up for that.
 //!
-//! Eventual mode does not preallocate, because the [manifest] relies on the length of the log to
-//! detect an old copy.
+//! Eventual mode does not preallocate, because the [manifest](super::manifest) relies on the length
+//! of the log to detect an old copy.
 //!
 //! # Invariant
 //!
@@ -18,10 +18,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use log::warn;
-
 use super::frame::Frame;
-use super::manifest::{self, MANIFEST_FILE};
 use super::open_segment::OpenSegment;
 use super::recent_frames::{RECENT_FRAMES_FILE, RecentFrames};
 use super::segment::PREALLOCATE_BYTES;
@@ -74,20 +71,9 @@ impl WriteAheadLog {
         segment.file.trim_zeros(segment.len)
     }
 
-    /// The log's part in a graceful stop: puts all records on disk.
-    ///
-    /// In Raft mode, this also ends preallocation, cuts off the zeros, and saves the length of the
-    /// log in the manifest. Recovery then knows that zeros below that length stand for lost
-    /// entries. The length is saved only after the fsync, so a crash at any point leaves a valid
-    /// directory. Threads that are still running may continue to append.
-    pub fn finish(&self) -> Result<()> {
-        self.fsync()?;
-        if !self.kind.is_raft() {
-            return Ok(());
-        }
-
-        // Lock order: `stable_watermark`, `fsync_lock`, `current`.
-        let stable_watermark = lock(&self.stable_watermark);
+    /// Cuts off the zeros for good, and fsyncs the log.
+    pub(super) fn end_preallocation(&self) -> Result<()> {
+        // Lock order: `fsync_lock`, then `current`.
         let fsync_guard = lock(&self.fsync_lock);
         let mut current = lock(&self.current);
 
@@ -100,15 +86,6 @@ impl WriteAheadLog {
         if had_zeros {
             segment.recent_frames = None;
             let _ = self.files.remove(RECENT_FRAMES_FILE);
-        }
-
-        // All records are on disk, so a failure here does not make the stop unclean.
-        let files = self.files.as_ref();
-        if let Err(error) = manifest::write(files, segment.name, segment.len, *stable_watermark) {
-            warn!(
-                "cannot update the file {MANIFEST_FILE} in the data directory: {error}; no data is \
-                 lost, but the next startup cannot verify the length of the log"
-            );
         }
         Ok(())
     }

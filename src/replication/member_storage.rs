@@ -192,7 +192,7 @@ fn load_membership(durability: &Durability) -> SavedMembership {
     let members = file.members.iter().map(|(id, text)| decode_member(*id, text)).collect();
     SavedMembership {
         list: SavedMemberList { members, bans: file.bans.clone() },
-        stable_watermark: *lock(&durability.log.stable_watermark),
+        stable_watermark: durability.log.stable_watermark(),
         needs_bootstrap,
     }
 }

@@ -7,18 +7,19 @@ use std::time::UNIX_EPOCH;
 
 use super::*;
 use crate::durability::files::DiskFiles;
-use crate::durability::manifest::{self, MANIFEST_FILE};
+use crate::durability::manifest::{self, MANIFEST_FILE, ManifestWriter};
 
 #[test]
 fn consecutive_manifests_differ_in_length() {
     let disk = ModelDisk::default();
     let log = SegmentName { number: 1, kind: SegmentKind::Log };
+    let mut writer = ManifestWriter::new(&[], 0, FsyncSupport::Available);
     let mut lengths = HashSet::new();
 
     for watermark in 1..=200 {
         // The number of digits goes up and down, so that it could cancel out the padding.
         let log_len = 10_u64.pow(watermark as u32 % 3);
-        manifest::write(&disk, log, log_len, watermark).unwrap();
+        writer.write(&disk, log, log_len, watermark).unwrap();
 
         assert!(lengths.insert(disk.contents(MANIFEST_FILE).len()), "watermark {watermark}");
         let saved = manifest::read(&disk).unwrap().stable_watermark.unwrap();

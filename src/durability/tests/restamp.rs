@@ -52,7 +52,12 @@ fn without_restamp() -> Configuration {
 /// Like [`open`], but keeps the tombstones and returns what recovery found.
 fn restart(disk: &ModelDisk, configuration: &Configuration) -> Result<(KeyValueStore, Recovered)> {
     let store = KeyValueStore::new();
-    let opened = open_files(Arc::new(disk.clone()), configuration, RecoveryTarget::Store(&store))?;
+    let opened = open_files(
+        Arc::new(disk.clone()),
+        FsyncSupport::Available,
+        configuration,
+        RecoveryTarget::Store(&store),
+    )?;
     Ok((store, opened.recovered))
 }
 

@@ -67,9 +67,9 @@ fn save_during_compaction(rotation: Rotation, removal: Removal) -> Driver {
     driver
 }
 
-/// Returns the watermark with which a node would start. With 0, it takes itself for an old copy.
+/// Returns the watermark with which a member would start. With 0, it counts as an old copy.
 fn recover_watermark(disk: &ModelDisk) -> Result<Timestamp> {
-    let recovered = inspect(disk, &recovery_context(disk))?;
+    let recovered = inspect(disk, &member_context(disk))?;
     Ok(recovered.stable_watermark.expect("the manifest is up to date"))
 }
 

@@ -4,6 +4,7 @@
 //! The tests imitate such file systems with `strace`, which can make a system call fail. Its option
 //! `-P` limits the fault to one path.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -62,6 +63,24 @@ fn fsync_never_works_where_a_directory_cannot_be_fsynced() {
     for script in ["SET k v -> +OK", "GET k -> 'v'"] {
         let server = Server::spawn(with_faults(&fault, &directory, "never"));
         server.expect("the server starts").connect().check(script);
+    }
+}
+
+/// Without either kind of fsync, a power loss could keep a saved length, and lose the bytes.
+#[test]
+fn lengths_are_saved_only_where_both_files_and_directories_can_be_fsynced() {
+    require!(have_strace());
+
+    for (failing_path, has_lengths) in [("data", false), ("data/lock", false), ("other", true)] {
+        let parent = TempDir::new().unwrap();
+        let directory = parent.path().join("data");
+        let limit = limit_to(&parent.path().join(failing_path));
+        let fault = format!("-e inject=fsync,fdatasync:error=EINVAL {limit}");
+
+        let _server = Server::spawn(with_faults(&fault, &directory, "never")).unwrap();
+
+        let manifest = fs::read_to_string(directory.join("segments")).unwrap();
+        assert_eq!(manifest.contains("length "), has_lengths, "{failing_path}: {manifest}");
     }
 }
 

@@ -1,0 +1,225 @@
+//! Tries each [`Fault`] on each file of a data directory, in both modes, after a crash and after a
+//! graceful stop. The node must keep all its data, or refuse to start, or have an [`Exception`].
+
+use std::collections::BTreeSet;
+
+use super::log_user::{LogUser, ROLES, Role, newest_log};
+use super::*;
+use crate::durability::frame::FrameHeader;
+use crate::durability::manifest::MANIFEST_FILE;
+
+/// The losses that may go unnoticed, as in the manual's "Damage that can go unnoticed".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Exception {
+    /// The node crashed before it saved a length that includes the damaged frame.
+    AfterSavedLength,
+    /// A rotation does not save the final length of the old log, which a snapshot soon replaces.
+    RotatedInLastRun,
+    /// The directory looks like an old copy of a member, which its peers will judge.
+    ShorterLogOfMember,
+    /// Nothing says which files there were, or how long.
+    NoManifest,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Deleted,
+    Emptied,
+    CutBetweenFrames,
+    CutInsideFrame,
+    BlockOfZeros,
+    ChangedByte,
+}
+
+const FAULTS: [Fault; 6] = [
+    Fault::Deleted,
+    Fault::Emptied,
+    Fault::CutBetweenFrames,
+    Fault::CutInsideFrame,
+    Fault::BlockOfZeros,
+    Fault::ChangedByte,
+];
+
+/// What the node did in its last run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastRun {
+    /// It created the directory, and wrote to its only log. In the other cases, an earlier run has
+    /// left a snapshot and a log.
+    First,
+    Idle,
+    /// It wrote before and after a rotation.
+    Rotated,
+    /// It wrote, and then saved a watermark, as it does after a delete.
+    SavedWatermark,
+}
+
+const LAST_RUNS: [LastRun; 4] =
+    [LastRun::First, LastRun::Idle, LastRun::Rotated, LastRun::SavedWatermark];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    Crash,
+    GracefulStop,
+    /// A graceful stop, after which the manifest was lost too.
+    LostManifest,
+}
+
+#[test]
+fn a_fault_in_any_file_is_harmless_or_refused_or_a_known_exception() {
+    let mut exceptions = BTreeSet::new();
+
+    for role in ROLES {
+        for last_run in LAST_RUNS {
+            for ending in [Ending::Crash, Ending::GracefulStop, Ending::LostManifest] {
+                let directory = Directory::write(role, last_run, ending).unwrap();
+                for file in directory.files.keys() {
+                    for fault in FAULTS {
+                        exceptions.extend(directory.check_fault(file, fault));
+                    }
+                }
+            }
+        }
+    }
+
+    assert_eq!(exceptions.len(), 4, "only these exceptions are still needed: {exceptions:?}");
+}
+
+/// An intact data directory, and how it came about.
+struct Directory {
+    role: Role,
+    last_run: LastRun,
+    ending: Ending,
+    files: FileContents,
+    values: Values,
+    first_log_of_last_run: String,
+    newest_log: String,
+}
+
+impl Directory {
+    fn write(role: Role, last_run: LastRun, ending: Ending) -> Result<Self> {
+        let disk = ModelDisk::default();
+        if last_run != LastRun::First {
+            let earlier = LogUser::start(&disk, role)?;
+            earlier.write_frames(2)?;
+            earlier.compact()?;
+            earlier.write_frames(2)?;
+        }
+
+        let node = LogUser::start(&disk, role)?;
+        let first_log_of_last_run = newest_log(&disk);
+        match last_run {
+            LastRun::First => node.write_frames(2)?,
+            LastRun::Idle => {}
+            LastRun::Rotated => {
+                node.write_frames(2)?;
+                node.rotate()?;
+                node.write_frames(2)?;
+            }
+            LastRun::SavedWatermark => {
+                node.write_frames(2)?;
+                node.advance_watermark()?;
+            }
+        }
+
+        if ending != Ending::Crash {
+            node.log.finish()?;
+        }
+        if ending == Ending::LostManifest {
+            disk.remove(MANIFEST_FILE)?;
+        }
+        Ok(Directory {
+            role,
+            last_run,
+            ending,
+            files: disk.all_contents(),
+            values: live_values(&node.store),
+            first_log_of_last_run,
+            newest_log: newest_log(&disk),
+        })
+    }
+
+    /// Starts a node on a copy with the fault. Returns the exception that excuses a loss, if any.
+    fn check_fault(&self, file: &str, fault: Fault) -> Option<Exception> {
+        let Directory { role, last_run, ending, .. } = *self;
+        let case = format!("{role:?}, {last_run:?}, {ending:?}: {file} {fault:?}");
+        let disk = ModelDisk::with_contents(&with_fault(&self.files, file, fault));
+
+        let error = match LogUser::start(&disk, role) {
+            Ok(node) if live_values(&node.store) == self.values => return None,
+            Ok(_) => {
+                let exception = self.find_exception(file, fault);
+                assert!(exception.is_some(), "{case}: data is lost silently");
+                return exception;
+            }
+            Err(error) => error,
+        };
+
+        assert!(matches!(error, Error::Corrupt(_)), "{case}: {error}");
+        assert_eq!(disk.operation_count(), 0, "{case}: a refusal must change no file");
+        if ending != Ending::LostManifest {
+            let is_no_log_left = last_run == LastRun::First && fault == Fault::Deleted;
+            assert!(is_no_log_left || error.to_string().contains(file), "{case}: {error}");
+        }
+
+        // The manual's steps for a salvage begin by removing this file.
+        let _ = disk.remove("node");
+        let salvaged =
+            LogUser::start_with(&disk, role, FsyncSupport::Available, &salvage_configuration());
+        assert_eq!(salvaged.err().map(|error| error.to_string()), None, "{case}");
+        None
+    }
+
+    fn find_exception(&self, file: &str, fault: Fault) -> Option<Exception> {
+        let is_newest = file == self.newest_log;
+        let was_rotated = !is_newest && file == self.first_log_of_last_run;
+        let keeps_header = !matches!(fault, Fault::Deleted | Fault::Emptied);
+        let is_cut = matches!(fault, Fault::CutBetweenFrames | Fault::CutInsideFrame);
+        let has_unsaved_frames =
+            self.ending == Ending::Crash && self.last_run != LastRun::SavedWatermark;
+
+        if self.ending == Ending::LostManifest {
+            Some(Exception::NoManifest)
+        } else if is_newest && has_unsaved_frames && keeps_header {
+            Some(Exception::AfterSavedLength)
+        } else if was_rotated && fault == Fault::CutBetweenFrames {
+            Some(Exception::RotatedInLastRun)
+        } else if is_newest && self.role == Role::Member && is_cut {
+            Some(Exception::ShorterLogOfMember)
+        } else {
+            None
+        }
+    }
+}
+
+/// Aims the fault at the last frame of `file`, because no later frame can vouch for that one.
+fn with_fault(files: &FileContents, file: &str, fault: Fault) -> FileContents {
+    let mut files = files.clone();
+    let mut bytes = files.remove(file).unwrap();
+    let offset = find_last_frame(file, &bytes).unwrap_or(bytes.len() / 2);
+
+    match fault {
+        Fault::Deleted => return files,
+        Fault::Emptied => bytes.clear(),
+        Fault::CutBetweenFrames => bytes.truncate(offset),
+        Fault::CutInsideFrame => bytes.truncate(offset + 1),
+        Fault::BlockOfZeros => bytes[offset..].fill(0),
+        Fault::ChangedByte if bytes.is_empty() => {}
+        Fault::ChangedByte => bytes[offset] ^= 0xFF,
+    }
+    files.insert(file.into(), bytes);
+    files
+}
+
+/// Returns the offset of the last frame with records, or `None` if the file has no such frame.
+fn find_last_frame(file: &str, bytes: &[u8]) -> Option<usize> {
+    let mut offset = SegmentName::parse(file)?.kind.header_bytes() as usize;
+    let mut last_offset = None;
+
+    while let Some(header) = bytes[offset..].first_chunk().map(FrameHeader::decode)
+        && header.records_len > 0
+    {
+        last_offset = Some(offset);
+        offset += header.frame_len();
+    }
+    last_offset
+}

@@ -1,0 +1,119 @@
+//! A stand-in for a node in either mode, for tests of the rules that both modes share.
+//!
+//! In Raft mode, it logs the records of the store in place of entries. Unlike a real replica, it
+//! cannot notice a gap between two entries, so the checks of the files have to find every loss.
+
+use super::*;
+use crate::durability::replay::RecordBatch;
+use crate::durability::segment::{RAFT_HEADER_BYTES, RAFT_STATE};
+use crate::store::expiry_update::decode_log;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Eventual mode, without peers.
+    Standalone,
+    /// Eventual mode, with peers.
+    Member,
+    Raft,
+}
+
+pub const ROLES: [Role; 3] = [Role::Standalone, Role::Member, Role::Raft];
+
+/// A store and its log.
+pub struct LogUser {
+    pub store: KeyValueStore,
+    pub log: WriteAheadLog,
+}
+
+impl LogUser {
+    /// Starts with `--fsync always`.
+    pub fn start(disk: &ModelDisk, role: Role) -> Result<Self> {
+        LogUser::start_with(
+            disk,
+            role,
+            FsyncSupport::Available,
+            &configuration(FsyncPolicy::Always),
+        )
+    }
+
+    pub fn start_with(
+        disk: &ModelDisk,
+        role: Role,
+        fsync_support: FsyncSupport,
+        configuration: &Configuration,
+    ) -> Result<Self> {
+        let store = KeyValueStore::new();
+        let replay = |batch: Option<&RecordBatch>| match batch {
+            Some(batch) => merge_raft_records(batch, &store),
+            None => Ok(()),
+        };
+        let target = match role {
+            Role::Standalone | Role::Member => RecoveryTarget::Store(&store),
+            Role::Raft => RecoveryTarget::ReplicatedLog(&replay),
+        };
+        let OpenedLog { log, mut node_file, .. } =
+            open_files(Arc::new(disk.clone()), fsync_support, configuration, target)?;
+
+        if role == Role::Member && node_file.members.is_empty() {
+            node_file.members.push((7, "192.0.2.7:8080".into()));
+            node_file.save(disk)?;
+        }
+        Ok(LogUser { store, log })
+    }
+
+    /// Writes and commits `count` new keys, each in a frame of its own.
+    pub fn write_frames(&self, count: usize) -> Result<()> {
+        for _ in 0..count {
+            let key = format!("key{}", self.store.size().keys);
+            let keep_tombstone = false;
+            let outcome = self.store.write(
+                key.as_bytes(),
+                Some(b"value"),
+                keep_tombstone,
+                |_| Version { time: 1, origin: 1 },
+                |record| self.append(record),
+            );
+            self.log.persist(outcome.position)?;
+        }
+        Ok(())
+    }
+
+    fn append(&self, record: &[u8]) -> LogPosition {
+        if !self.log.kind.is_raft() {
+            return self.log.append(record);
+        }
+        let len = (record.len() as u32).to_le_bytes();
+        self.log.append(&[&[RAFT_STATE], &len[..], record].concat())
+    }
+
+    pub fn compact(&self) -> Result<()> {
+        snapshot::compact(&self.log, &self.store, None, &[])
+    }
+
+    /// Begins a compaction that never writes its snapshot.
+    pub fn rotate(&self) -> Result<()> {
+        self.log.rotate(self.log.reserve_numbers() + 1)
+    }
+
+    pub fn advance_watermark(&self) -> Result<()> {
+        self.log.save_stable_watermark(self.log.stable_watermark() + 1)
+    }
+}
+
+fn merge_raft_records(batch: &RecordBatch, store: &KeyValueStore) -> Result<()> {
+    for record in batch.name.kind.records(&batch.records) {
+        for update in decode_log(&record[RAFT_HEADER_BYTES..]) {
+            store.merge_update(&update?, |_| 0);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the segments on `disk`, oldest first.
+pub fn segments_of(disk: &ModelDisk) -> Vec<SegmentName> {
+    SegmentName::parse_and_sort(&disk.names().unwrap())
+}
+
+pub fn newest_log(disk: &ModelDisk) -> String {
+    segments_of(disk).last().unwrap().to_string()
+}
