@@ -28,26 +28,40 @@ const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 ///
 /// An error means that some of those keys may remain. Its message says how many were deleted.
 pub fn run(client: Client, prefix: &[u8]) -> Result<u64> {
-    let mut deletion = PrefixDeletion { prefix, deleted: 0, refused: MissingKeys::default() };
+    let mut deletion = PrefixDeletion { prefix, ..PrefixDeletion::default() };
 
-    let problem = match deletion.delete_everywhere(client) {
+    let mut problems = Vec::new();
+    match deletion.delete_everywhere(client) {
         Ok(mut gaps) => {
             gaps.extend(deletion.refused.texts());
-            if gaps.is_empty() {
-                return Ok(deletion.deleted);
+            if !gaps.is_empty() {
+                problems.push(format!("missed {}", gaps.join("; and ")));
             }
-            format!("missed {}", gaps.join("; and "))
         }
-        Err(error) => format!("could not finish: {}", with_timeout_advice(error)),
-    };
-    Err(Error::Fatal(format!("deleted {}, but {problem}", format_count(deletion.deleted, "key"))))
+        Err(error) => problems.push(format!("could not finish: {}", with_timeout_advice(error))),
+    }
+
+    let certainty = if deletion.in_doubt.is_empty() { "" } else { " for certain" };
+    for keys in deletion.in_doubt.texts() {
+        problems.push(format!("may have deleted another {keys}"));
+    }
+    if problems.is_empty() {
+        return Ok(deletion.deleted);
+    }
+
+    let deleted = format_count(deletion.deleted, "key");
+    Err(Error::Fatal(format!("deleted {deleted}{certainty}, but {}", problems.join("; and "))))
 }
 
 /// A deletion in progress.
+#[derive(Default)]
 struct PrefixDeletion<'a> {
     prefix: &'a [u8],
     deleted: u64,
     refused: MissingKeys,
+    /// The keys whose `DEL` has an unknown outcome. On a full disk, for example, they are gone from
+    /// memory, and for good as soon as there is space.
+    in_doubt: MissingKeys,
 }
 
 impl PrefixDeletion<'_> {
@@ -121,8 +135,10 @@ impl PrefixDeletion<'_> {
             _ => "unexpected reply to DEL".to_string(),
         };
 
+        let group =
+            if is_outcome_unknown(&reason) { &mut self.in_doubt } else { &mut self.refused };
         for key in keys {
-            self.refused.add_refused(key, reason.clone());
+            group.add_refused(key, reason.clone());
         }
     }
 }

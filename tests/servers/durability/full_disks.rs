@@ -13,8 +13,8 @@ use super::sample_data::{
 };
 use crate::common::{
     ChildGuard, MIB, Node, RawConnection, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, disk,
-    encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, require,
-    wait_until, wait_until_ready,
+    encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, require, run,
+    run_client, run_kvstore, wait_until, wait_until_ready,
 };
 
 /// A node that carried on in memory would acknowledge writes that a restart loses. A node that
@@ -85,6 +85,32 @@ fn deletes_free_space_on_a_full_disk() {
     server.connect().set("key0", vec![b'v'; MIB]);
     server.restart();
     server.connect().check(&format!("DBSIZE -> :{KEPT_KEYS}"));
+}
+
+/// A small directory has no reserve, so deleting frees no space. An operator who believed that the
+/// deletes had failed would go on, and lose all those keys as soon as space returns.
+#[test]
+fn on_a_full_disk_an_export_saves_the_keys_that_a_delete_leaves_in_doubt() {
+    const DISK_MIB: u32 = 2;
+    const VALUE_BYTES: usize = 20_000;
+
+    let Some(tmpfs) = Tmpfs::mount(DISK_MIB) else { return };
+    let server = disk::start(&tmpfs.path().join("data"), &[]);
+    server.connect().check("MSET old1 v old2 v -> +OK");
+    tmpfs.set_full(true);
+    write_until_full(server.connect(), VALUE_BYTES);
+
+    let export = run_kvstore(format!("export 127.0.0.1:{}", server.port));
+    export.expect(1, "…", "…1 key, 'key0'…");
+    let report = "…deleted 0 keys for certain, but may have deleted another 2 keys, 'old…";
+    run_client(server.port, "--delete-prefix old").expect(1, "", report);
+
+    tmpfs.set_full(false);
+    wait_until_ready(&server);
+    server.connect().check("EXISTS old1 old2 -> :0");
+
+    let mut restore = kvstore(format!("client 127.0.0.1:{} --salvage", server.port));
+    run(&mut restore, export.stdout).expect(1, "", "…keys written: 2…");
 }
 
 /// A full disk often leads to a restart. A node that then refused to start would make intact data
