@@ -127,6 +127,18 @@ fn a_raft_manifest_without_length_lines_still_protects_the_newest_log() {
     assert!(matches!(LogUser::start(&disk, Role::Raft), Err(Error::Corrupt(_))));
 }
 
+#[test]
+fn a_log_whose_only_frame_was_torn_is_not_missed() {
+    let disk = ModelDisk::default();
+    LogUser::start(&disk, Role::Standalone).unwrap();
+    disk.overwrite(FIRST_LOG, LOG_HEADER_BYTES as u64, b"torn").unwrap();
+    LogUser::start(&disk, Role::Standalone).unwrap();
+
+    disk.remove(FIRST_LOG).unwrap();
+
+    LogUser::start(&disk, Role::Standalone).expect("nothing is lost");
+}
+
 /// The node stops before its compactor has noticed the loss.
 #[test]
 fn a_graceful_stop_does_not_hide_a_segment_that_was_just_removed() {
