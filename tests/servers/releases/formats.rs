@@ -16,7 +16,7 @@ use crate::tools::inspect::listing::{inspect, replay};
 /// Keys and their values.
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-const FORMATS: [&str; 9] = [
+const FORMATS: [&str; 10] = [
     "format-1",
     "format-2",
     "format-2-040385f",
@@ -26,6 +26,7 @@ const FORMATS: [&str; 9] = [
     "format-2-4e93357",
     "format-2-7bcdfb7",
     "format-2-a65cad4",
+    "format-2-bff6802",
 ];
 
 /// Each directory of eventual mode, and the file that lists what it must contain.
@@ -59,7 +60,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
 #[test]
 fn raft_clusters_of_earlier_releases_open_with_all_data() {
     // Each format, and the first of the three consecutive ports that its directories name.
-    const CLUSTERS: [(&str, u16); 8] = [
+    const CLUSTERS: [(&str, u16); 9] = [
         ("format-2", 7310),
         ("format-2-040385f", 7510),
         ("format-2-bb227d6", 7610),
@@ -68,6 +69,7 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         ("format-2-4e93357", 7910),
         ("format-2-7bcdfb7", 8110),
         ("format-2-a65cad4", 8210),
+        ("format-2-bff6802", 8310),
     ];
 
     for (format, first_port) in CLUSTERS {
