@@ -21,3 +21,9 @@ mod response;
 
 pub use request::{HttpRequest, Parser};
 pub use response::{CONTINUE, HttpResponse, content_type};
+
+/// Whether `bytes` start with a `HEAD` request. No response to it may have a body, so the server
+/// must know this even of a request that does not parse.
+pub(crate) fn is_head_request(bytes: &[u8]) -> bool {
+    bytes.trim_ascii_start().starts_with(b"HEAD ")
+}

@@ -10,7 +10,7 @@ use super::Demo;
 use crate::base::error::{Code, Error, Result};
 use crate::base::limits::constant_time_eq;
 use crate::base::locks::{lock, spawn};
-use crate::protocol::http::{HttpRequest, HttpResponse, Parser};
+use crate::protocol::http::{HttpRequest, HttpResponse, Parser, is_head_request};
 use crate::web::authorize_with;
 
 /// The page's port is this far above the first node's: 9080 for 8080. The ports right after the
@@ -127,14 +127,15 @@ fn serve_connection(mut stream: TcpStream, demo: &Demo) -> io::Result<()> {
             }
             Err(error) => {
                 let response = HttpResponse::from(&error.refusal());
-                return send_response(&mut stream, &response, &HttpRequest::default());
+                let keep_alive = false;
+                return send_response(&mut stream, &response, &input, keep_alive);
             }
         };
 
         let response = authorize(&request, demo)
             .and_then(|()| demo.route(&request))
             .unwrap_or_else(|error| HttpResponse::from(&error.refusal()));
-        send_response(&mut stream, &response, &request)?;
+        send_response(&mut stream, &response, &input, request.keep_alive)?;
 
         if !request.keep_alive {
             return Ok(());
@@ -154,13 +155,15 @@ fn parse_request<'a>(input: &'a [u8], demo: &Demo) -> Result<Option<HttpRequest<
     Ok(request)
 }
 
+/// Sends the response to the request at the start of `input`.
 fn send_response(
     stream: &mut TcpStream,
     response: &HttpResponse,
-    request: &HttpRequest,
+    input: &[u8],
+    keep_alive: bool,
 ) -> io::Result<()> {
     let mut output = Vec::new();
-    response.write(&mut output, request.method == b"HEAD", request.keep_alive);
+    response.write(&mut output, is_head_request(input), keep_alive);
     stream.write_all(&output)
 }
 

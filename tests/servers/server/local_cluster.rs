@@ -11,8 +11,8 @@ use tempfile::TempDir;
 
 use crate::common::{
     ChildGuard, RawConnection, Server, Terminal, assert_lacks_message, assert_like, binary,
-    free_ports, have, kvstore, lines_of, replicate, require, run, run_client, shell_quote, signal,
-    skip, spawn, wait_until,
+    free_ports, have, http, kvstore, lines_of, replicate, require, run, run_client, shell_quote,
+    signal, skip, spawn, wait_until,
 };
 
 #[test]
@@ -184,17 +184,35 @@ fn the_demo_works_under_an_advertised_name() {
     let mut command = kvstore(format!("server {port} --demo --advertise lab.localhost:{port}"));
     let mut demo = ChildGuard(spawn(command.env("TMPDIR", temp_dir.path())));
     let mut output = lines_of(demo.0.stdout.take());
-    let invitation = output.find(|line| line.starts_with("Open ")).expect("the demo starts");
-    let page_port = invitation.trim_matches(|character: char| !character.is_ascii_digit());
+    let page_port = read_page_port(&mut output);
 
     for (host, response) in
         [("other.localhost", "HTTP/1.1 403 …--advertise…"), ("lab.localhost", "HTTP/1.1 200 …")]
     {
-        let page = RawConnection::connect(page_port.parse().unwrap());
+        let page = RawConnection::connect(page_port);
         let request = format!("GET / HTTP/1.0\r\nHost: {host}\r\n\r\n");
         assert_like(page.send_and_read_to_end(request), response);
     }
     wait_until("a write succeeds", || run_client(port + 1, "PUT name Dylan").stdout == "OK\n");
+}
+
+#[test]
+fn the_page_of_the_demo_refuses_a_malformed_head_request_without_a_body() {
+    let temp_dir = TempDir::new().unwrap();
+    let mut command = kvstore(format!("server {} --demo --eventual", free_ports(3)));
+    let mut demo = ChildGuard(spawn(command.env("TMPDIR", temp_dir.path())));
+    let mut output = lines_of(demo.0.stdout.take());
+    let mut page = RawConnection::connect(read_page_port(&mut output));
+
+    http::check_request(&mut page, "HEAD / | Content-Length: invalid", "400");
+
+    http::assert_closed(&mut page);
+}
+
+/// Reads the demo's output until it names its page, and returns the port of that page.
+fn read_page_port(output: &mut impl Iterator<Item = String>) -> u16 {
+    let invitation = output.find(|line| line.starts_with("Open ")).expect("the demo starts");
+    invitation.trim_matches(|character: char| !character.is_ascii_digit()).parse().unwrap()
 }
 
 /// The directory of a cluster has one subdirectory for each node, such as that of the stopped node

@@ -6,6 +6,7 @@
 //!   `conditional_writes.rs`.
 //! - A long poll misses no change, and ends when no change can arrive: `long_polls.rs`.
 //! - The server never mistakes where a request ends: `framing.rs`.
+//! - A client can tell where each response ends, and whether another follows: `responses.rs`.
 //! - The options of a request never affect the next one on its connection: `keep_alive.rs`.
 //! - Other web sites, and clients without the password, cannot reach the data: `access.rs`.
 //! - The probes and the status tell whether a node can serve, and if not, why: `health.rs`.
@@ -33,3 +34,4 @@ mod page_status;
 mod peers;
 mod queries;
 mod requests;
+mod responses;
