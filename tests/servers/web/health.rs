@@ -7,8 +7,9 @@ use std::thread;
 
 use super::requests::{NO_VALUE_ETAG, PUT_HEAD, etag_of, read_status};
 use crate::common::{
-    Node, RawConnection, WAIT_TIMEOUT, assert_like, http, start_and_connect, start_in_process,
-    wait_until, wait_until_ready,
+    FAST_ELECTIONS, Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, assert_like, http,
+    start_and_connect, start_in_process, wait_for_peer_state, wait_for_text, wait_until,
+    wait_until_not_ready, wait_until_ready,
 };
 
 #[test]
@@ -135,6 +136,49 @@ fn a_full_disk_shows_in_writes_probes_and_the_status() {
     assert_like(status["read_only"].as_str().unwrap(), "read-only: …");
     assert_eq!(status["log"], "always");
     assert_eq!(status["aof_last_write_status"], 0);
+}
+
+/// A load balancer may use any of these checks, and would otherwise keep sending writes here.
+#[test]
+fn every_kind_of_health_check_notices_a_lost_leader() {
+    let mut cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
+    let follower_port = cluster[1].port;
+    let mut follower = cluster[1].connect();
+    wait_for_text("connected", || follower.query("ROLE"));
+    http::check(follower_port, "HEAD /readyz -> 200 \n OPTIONS /readyz -> 204");
+
+    cluster[0].kill();
+    wait_until_not_ready(&cluster[1], "no leader");
+
+    let transcript = "
+        HEAD /readyz            -> 503
+        OPTIONS /readyz         -> 503 not ready: no leader…
+        OPTIONS /readyz?verbose -> 503
+        OPTIONS /livez          -> 204
+        OPTIONS /               -> 204";
+    http::check(follower_port, transcript);
+
+    let role = follower.query("ROLE");
+    assert_has(&role, "connect");
+    assert!(!role.contains("connected"), "{role}");
+}
+
+/// The error of a link, such as "Connection refused", does not say where that link leads.
+#[test]
+fn a_reason_about_a_seed_names_the_seed() {
+    let mut node = Node::raft().with(&[FAST_ELECTIONS]).start();
+    wait_until_ready(&node);
+    node.stop();
+
+    // The seed has another cluster name, so it responds, but the handshake fails.
+    let mut seed = Node::raft().with(&["--cluster=other"]).start();
+    node.seeds.push(seed.address());
+    node.restart();
+    wait_for_peer_state(&node, seed.port, "refused");
+    seed.kill();
+
+    let reason = wait_until_not_ready(&node, "Connection refused");
+    assert_has(reason, &format!("its seed {}: ", seed.address()));
 }
 
 /// Returns the port of a node that is still starting, from the address in its handshake.
