@@ -29,6 +29,19 @@ fn only_the_request_that_asks_for_a_stale_read_gets_one() {
            OPTIONS /keys/k?stale -> 204
            DELETE /keys/k?stale  -> 400"#,
     );
+
+    // Most HTTP libraries cannot write a parameter without an `=`.
+    let spellings = "
+        GET /keys/k?stale=        -> 200 v
+        GET /keys/k?stale=0       -> 503
+        GET /keys/k?stale=1       -> 200 v
+        GET /keys/k?stale=false   -> 503
+        GET /keys/k?stale=true    -> 200 v
+        GET /keys/k?stale=False   -> 503
+        GET /keys/k?stale=True    -> 200 v
+        GET /keys/k?staleness=1   -> 503
+        GET /keys?count=5&stale=1 -> 200";
+    http::check(cluster[0].port, spellings);
 }
 
 #[test]
