@@ -209,6 +209,17 @@ fn the_page_of_the_demo_refuses_a_malformed_head_request_without_a_body() {
     http::assert_closed(&mut page);
 }
 
+#[test]
+fn a_password_in_a_pipe_is_refused_before_any_node_starts() {
+    for cluster in ["--nodes 2", "--demo"] {
+        let args = format!("server {} {cluster} --password-file /dev/stdin", free_ports(3));
+
+        let output = run(&mut kvstore(args), "secret\n");
+
+        output.expect(2, "", "…/dev/stdin is a pipe…KVSTORE_PASSWORD…");
+    }
+}
+
 /// Reads the demo's output until it names its page, and returns the port of that page.
 fn read_page_port(output: &mut impl Iterator<Item = String>) -> u16 {
     let invitation = output.find(|line| line.starts_with("Open ")).expect("the demo starts");
