@@ -95,6 +95,25 @@ fn no_peer_counts_for_a_batch_that_has_failed() {
     node.commit(state).expect_err("the batch has failed");
 }
 
+/// With a message for each call, a program would wait for a thousand round trips.
+#[test]
+fn a_follower_forwards_single_steps_without_results_in_one_message() {
+    let cluster = Cluster::start(Setup::RaftFollower);
+    let node = cluster.node();
+    let state = &mut ConnectionState::default();
+    let increment = [Mutation::Key(Operation { key: b"n", action: Action::IncrBy(1) })];
+
+    let wants_results = false;
+    for _ in 0..1000 {
+        node.execute_many(&increment, wants_results, state).unwrap();
+    }
+    node.commit(state).unwrap();
+
+    let mut operator = RawConnection::connect(cluster.servers[0].address.port());
+    assert_eq!(operator.info_number("raft_forwarded_writes"), 1);
+    assert_eq!(read(node, b"n").unwrap().unwrap().value, b"1000");
+}
+
 /// Cuts one peer off between two writes, and checks that it counts only for the first.
 fn check_second_wait(setup: Setup) {
     const SHORT_WAIT: Duration = Duration::from_millis(100);
