@@ -72,6 +72,8 @@ const TEMPORARY_DATA_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// them have exited.
 ///
 /// Returns `false` if the first node exited during startup. That node has printed the reason.
+///
+/// With `--check`, this only makes the checks that concern the whole cluster, and starts no node.
 pub fn run(options: &ServerOptions, count: u16) -> Result<bool> {
     run_until_stopped(options, count, never())
 }
@@ -95,6 +97,9 @@ pub fn run_until_stopped(
     check_ports_are_free(options, ports.clone())?;
     check_no_standalone_data(configuration)?;
     check_password_can_be_reread(options)?;
+    if options.check {
+        return Ok(true);
+    }
 
     let mut supervisor = Supervisor::new(options, ports, stop_requests)?;
     let outcome = supervisor.run(options);

@@ -220,6 +220,37 @@ fn a_password_in_a_pipe_is_refused_before_any_node_starts() {
     }
 }
 
+#[test]
+fn a_check_of_the_demo_covers_the_directory_of_each_node() {
+    let first = free_ports(3);
+    let second = first + 1;
+    let last = first + 2;
+    let directory = TempDir::new().unwrap();
+    let demo_command = |options: &str| {
+        let mut command = kvstore(format!("server {first} --demo {options}"));
+        command.arg("--data-dir").arg(directory.path());
+        command
+    };
+    let mut demo = start_supervisor(&mut demo_command(""));
+    signal(demo.0.id(), "TERM");
+    wait_until("the demo has stopped", || !demo.is_running());
+
+    let report = run(&mut demo_command("--check"), "").success();
+    assert_like(report, format!("…/{first} are valid…/{second} are valid…/{last} are valid…"));
+
+    // Damage to the last node matters unless `--only` selects another one.
+    fs::write(directory.path().join(format!("{last}/node")), "damaged").unwrap();
+    let failure = format!("…Check failed: …/{last}…");
+    run(&mut demo_command("--check"), "").expect(1, "…", &failure);
+    run(&mut demo_command(&format!("--check --only {last}")), "").expect(1, "", &failure);
+    run(&mut demo_command(&format!("--check --only {second}")), "").success();
+
+    // The demo would not start in the directory of one node.
+    let mut check = kvstore(format!("server {first} --demo --check --data-dir"));
+    let output = run(check.arg(directory.path().join(first.to_string())), "");
+    output.expect(1, "", "…has the data of a single node…");
+}
+
 /// Reads the demo's output until it names its page, and returns the port of that page.
 fn read_page_port(output: &mut impl Iterator<Item = String>) -> u16 {
     let invitation = output.find(|line| line.starts_with("Open ")).expect("the demo starts");
