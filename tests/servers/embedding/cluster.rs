@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::path::Path;
 use std::time::Duration;
 
 use kvstore::command::operation::CurrentValue;
@@ -57,15 +58,25 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the nodes, and waits until they are ready.
     pub fn start(setup: Setup) -> Cluster {
-        Cluster::start_with_request_timeout(setup, WAIT_TIMEOUT)
+        Cluster::start_with(setup, |_| {})
     }
 
     pub fn start_with_request_timeout(setup: Setup, request_timeout: Duration) -> Cluster {
+        Cluster::start_with(setup, |configuration| {
+            configuration.raft.request_timeout = request_timeout
+        })
+    }
+
+    /// Like [`Cluster::start`], but first lets `adjust` change the configuration of each node.
+    pub fn start_with(setup: Setup, adjust: impl Fn(&mut Configuration)) -> Cluster {
         let directory = TempDir::new().unwrap();
         let first_port = free_ports(3);
         let ports = [first_port, first_port + 1, first_port + 2];
-        let [first, mut second, third] =
-            ports.map(|port| configure(port, &directory, request_timeout));
+        let [first, mut second, third] = ports.map(|port| {
+            let mut configuration = configure(port, &directory);
+            adjust(&mut configuration);
+            configuration
+        });
 
         // The Raft founder with the lowest port becomes the leader.
         let configurations = match setup {
@@ -118,10 +129,7 @@ impl Cluster {
 
         for mut configuration in configurations {
             let Some(directory) = &configuration.data_dir else { continue };
-
-            // A process that another test is spawning may share the lock for a moment.
-            let lock_file = directory.join("lock");
-            wait_until("the lock is free", || File::open(&lock_file).unwrap().try_lock().is_ok());
+            wait_until_unlocked(directory);
 
             configuration.raft.election_timeout = SHORT_ELECTION_TIMEOUT;
             self.servers.push(start_server(configuration));
@@ -139,13 +147,13 @@ impl Drop for Cluster {
 }
 
 /// The other timeouts are long, so that even on a busy machine no role changes and no link breaks.
-fn configure(port: u16, directory: &TempDir, request_timeout: Duration) -> Configuration {
+fn configure(port: u16, directory: &TempDir) -> Configuration {
     let mut configuration = Configuration { port, ..Configuration::default() };
     configuration.data_dir = Some(directory.path().join(port.to_string()));
     configuration.fsync = FsyncPolicy::Never;
     configuration.replication.fault_injection = true;
     configuration.raft.election_timeout = WAIT_TIMEOUT;
-    configuration.raft.request_timeout = request_timeout;
+    configuration.raft.request_timeout = WAIT_TIMEOUT;
     configuration.limits.link_reply_timeout = WAIT_TIMEOUT;
     configuration
 }
@@ -179,6 +187,13 @@ fn wait_until_linked(node: &Node, peer_count: usize) {
         let live_count = peers.iter().filter(|peer| peer.state == "live").count();
         live_count == peer_count && node.reasons_not_ready(&peers).is_empty()
     });
+}
+
+/// Waits until the directory of a stopped node can be opened again. A process that another test is
+/// spawning may share its lock for a moment.
+pub fn wait_until_unlocked(directory: &Path) {
+    let lock_file = directory.join("lock");
+    wait_until("the lock is free", || File::open(&lock_file).unwrap().try_lock().is_ok());
 }
 
 /// Returns `key` with the prefix of `database`.

@@ -8,10 +8,10 @@ use kvstore::command::operation::{
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::error::Code;
 use kvstore::node::ConnectionState;
-use kvstore::{Client, Node};
+use kvstore::{Client, Configuration, Node};
 
-use super::cluster::{Cluster, DATABASE_COUNT, Setup, read};
-use crate::common::{MIB, assert_has, start_in_process};
+use super::cluster::{Cluster, DATABASE_COUNT, Setup, read, wait_until_unlocked};
+use crate::common::{MIB, WAIT_TIMEOUT, assert_has, start_in_process, wait_until};
 
 const LONG_KEY: &[u8] = &[b'k'; KEY_BYTES_MAX + 1];
 
@@ -165,6 +165,68 @@ fn a_raft_node_may_wait_for_a_commit_forever() {
     server.stop().unwrap();
 
     assert_eq!(result, Ok(OpResult::Ok));
+}
+
+#[test]
+fn a_cluster_works_if_every_duration_is_forever() {
+    for setup in [Setup::EventualPair, Setup::RaftFollower] {
+        let cluster = Cluster::start_with(setup, set_every_duration_to_forever);
+        let mut client = Client::builder()
+            .address(cluster.servers[0].address)
+            .timeout(WAIT_TIMEOUT)
+            .connect()
+            .unwrap();
+
+        client.put("k", "v").unwrap();
+
+        wait_until("the peer has the write", || {
+            read(&cluster.servers[1].node, b"k").unwrap().is_some()
+        });
+    }
+}
+
+/// An overflow may happen in a background thread, which a test would not notice.
+#[test]
+fn no_constructor_leaves_a_node_with_a_duration_that_can_overflow() {
+    let mut configuration = Configuration::default();
+    set_every_duration_to_forever(&mut configuration);
+    let forever = format!("{:?}", Duration::MAX);
+
+    for node in [
+        Node::new(configuration.clone()),
+        Node::placeholder(configuration.clone()),
+        Node::open(configuration).unwrap(),
+    ] {
+        let fields = format!("{:?}", node.configuration);
+        assert!(!fields.contains(&forever), "{fields}");
+    }
+}
+
+#[test]
+fn a_new_cluster_can_be_forced_if_every_duration_is_forever() {
+    let cluster = Cluster::start(Setup::RaftLeader);
+    let mut configuration = cluster.node().configuration.clone();
+    set_every_duration_to_forever(&mut configuration);
+    cluster.servers[0].stop().unwrap();
+    wait_until_unlocked(configuration.data_dir.as_ref().unwrap());
+
+    let report = Node::force_new_cluster(&configuration).unwrap();
+
+    assert_has(report, "now holds the new cluster");
+}
+
+fn set_every_duration_to_forever(configuration: &mut Configuration) {
+    configuration.idle_timeout = Duration::MAX;
+    configuration.replication.clock_skew_max = Duration::MAX;
+    configuration.replication.tombstone_grace = Duration::MAX;
+    configuration.raft.election_timeout = Duration::MAX;
+    configuration.raft.request_timeout = Duration::MAX;
+    configuration.limits.partial_request_timeout = Duration::MAX;
+    configuration.limits.request_timeout = Duration::MAX;
+    configuration.limits.password_timeout = Duration::MAX;
+    configuration.limits.write_timeout = Duration::MAX;
+    configuration.limits.seeds_timeout = Duration::MAX;
+    configuration.limits.link_reply_timeout = Duration::MAX;
 }
 
 /// Executes and commits an operation. Returns the text of any error, so that it can be compared.
