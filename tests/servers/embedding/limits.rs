@@ -8,7 +8,7 @@ use kvstore::command::operation::{
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::error::Code;
 use kvstore::node::ConnectionState;
-use kvstore::{Client, Configuration, Node};
+use kvstore::{Client, Configuration, Error, Node};
 
 use super::cluster::{Cluster, DATABASE_COUNT, Setup, read, wait_until_unlocked};
 use crate::common::{MIB, WAIT_TIMEOUT, assert_has, start_in_process, wait_until};
@@ -149,6 +149,16 @@ fn a_client_may_wait_for_a_reply_forever() {
 
     client.put("k", vec![0; MIB]).unwrap();
     client.command(["KEYS", "*"]).unwrap();
+}
+
+#[test]
+fn a_client_without_an_address_is_told_so() {
+    for connect in [Client::connect_any, Client::connect_spread] {
+        let error = connect(Vec::new(), None, WAIT_TIMEOUT).err().expect("there is no server");
+
+        assert!(matches!(error, Error::Unreachable(_)), "{error:?}");
+        assert_has(error.to_string(), "needs the address of at least one server");
+    }
 }
 
 #[test]
