@@ -154,7 +154,7 @@ fn a_client_may_wait_for_a_reply_forever() {
 #[test]
 fn a_client_without_an_address_is_told_so() {
     for connect in [Client::connect_any, Client::connect_spread] {
-        let error = connect(Vec::new(), None, WAIT_TIMEOUT).err().expect("there is no server");
+        let error = connect(Vec::new(), None, WAIT_TIMEOUT).unwrap_err();
 
         assert!(matches!(error, Error::Unreachable(_)), "{error:?}");
         assert_has(error.to_string(), "needs the address of at least one server");
