@@ -13,7 +13,7 @@ use crate::base::error::Result;
 use crate::base::types::NodeId;
 use crate::consensus::driver::Driver;
 use crate::consensus::link_protocol::{InFlight, RaftLinkProtocol};
-use crate::peers::link::protocol::{LinkProtocol, Step, SyncState};
+use crate::peers::link::protocol::{LinkProtocol, ProtocolStep, SyncState};
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
@@ -118,8 +118,8 @@ impl LinkProtocol for RecordedLink {
         self.protocol.prepare_to_sleep(select)
     }
 
-    fn next(&mut self, now_ms: u64) -> Result<Option<Step>> {
-        let step = self.protocol.next(now_ms)?;
+    fn choose_step(&mut self, now_ms: u64) -> Result<ProtocolStep> {
+        let step = self.protocol.choose_step(now_ms)?;
         if let Some(recorder) = self.driver.recorder() {
             self.record_request(recorder);
         }

@@ -4,13 +4,13 @@ use super::links::{FOLLOWER_TERM, follower_of_node_2};
 use super::*;
 use crate::consensus::link_protocol::RaftLinkProtocol;
 use crate::peers::identity::LinkId;
-use crate::peers::link::protocol::LinkProtocol;
+use crate::peers::link::protocol::{LinkProtocol, ProtocolStep};
 use crate::peers::link::status::PeerHandle;
 
 /// Completes a handshake, and returns whether the link sends another `Hello` two seconds later.
 fn repeats_hello(protocol: &mut RaftLinkProtocol) -> bool {
     protocol.on_handshake(0, &Hello::default());
-    matches!(protocol.next(2_000), Ok(None))
+    matches!(protocol.choose_step(2_000), Ok(ProtocolStep::Handshake))
 }
 
 /// If the leader dies before the commit, its successor learns of the node only from its `Hello`.

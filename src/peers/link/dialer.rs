@@ -43,7 +43,7 @@ use std::sync::Arc;
 use log::warn;
 
 use super::failure::LinkError;
-use super::protocol::{LinkProtocol, Step, SyncState, Target};
+use super::protocol::{LinkProtocol, ProtocolStep, Step, SyncState, Target};
 use super::status::{PeerHandle, PeerState};
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
@@ -412,16 +412,19 @@ impl<P: LinkProtocol> Dialer<P> {
             return Ok(self.send_heartbeat(now_ms));
         }
 
-        // The protocol returns `None` when it wants the handshake repeated.
-        let step = if has_handshake { self.protocol.next(now_ms) } else { Ok(None) };
+        let step = if has_handshake {
+            self.protocol.choose_step(now_ms)
+        } else {
+            Ok(ProtocolStep::Handshake)
+        };
         self.publish_sync_state();
 
         match step? {
-            None => self.send_hello(now_ms),
-            Some(Step::Wait { until_ms }) => {
+            ProtocolStep::Handshake => self.send_hello(now_ms),
+            ProtocolStep::Send(requests) => Ok(Step::Send(requests)),
+            ProtocolStep::Wait { until_ms } => {
                 Ok(Step::Wait { until_ms: until_ms.min(now_ms + HEARTBEAT_INTERVAL_MS) })
             }
-            Some(step) => Ok(step),
         }
     }
 

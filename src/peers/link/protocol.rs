@@ -19,9 +19,9 @@ use crate::peers::messages::requests::{PeerReply, PeerRequest};
 /// The dialer guarantees this order of calls:
 ///
 /// - Each connection starts with [`Self::before_hello`] and [`Self::on_handshake`], followed by
-///   calls of [`Self::next`].
-/// - After a [`Step::Send`], it calls [`Self::handle_replies`] or [`Self::on_disconnect`] before it
-///   calls [`Self::next`] again.
+///   calls of [`Self::choose_step`].
+/// - After a [`ProtocolStep::Send`], it calls [`Self::handle_replies`] or [`Self::on_disconnect`]
+///   before it calls [`Self::choose_step`] again.
 /// - After any error, including one that the protocol has returned, it calls
 ///   [`Self::on_disconnect`], and the connection is not used again.
 pub trait LinkProtocol {
@@ -31,8 +31,8 @@ pub trait LinkProtocol {
     /// Called after every successful handshake: the first on a connection, and any repeated one.
     fn on_handshake(&mut self, now_ms: u64, peer: &Hello);
 
-    /// Returns a [`Step::Send`] or a [`Step::Wait`], or `None` to have the handshake repeated.
-    fn next(&mut self, now_ms: u64) -> Result<Option<Step>>;
+    /// Decides what to do next on the open connection.
+    fn choose_step(&mut self, now_ms: u64) -> Result<ProtocolStep>;
 
     /// Processes the replies to the requests of the last step, which are in the same order. The
     /// last ones are missing if pages of versions have exceeded the limit in [`super::wire`].
@@ -56,6 +56,20 @@ pub trait LinkProtocol {
     fn prepare_to_sleep<'a>(&'a self, _select: &mut Select<'a>) -> bool {
         true
     }
+}
+
+/// What a [`LinkProtocol`] wants to do next. The dialer turns this into a [`Step`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProtocolStep {
+    /// Exchange HELLOs on the open connection. The dialer builds the request, and checks the reply.
+    Handshake,
+    /// Send these requests together, and pass back their replies.
+    Send(Vec<PeerRequest>),
+    /// Send nothing for now. The dialer may ask again before the given time.
+    Wait {
+        /// A time on the driver's monotonic clock.
+        until_ms: u64,
+    },
 }
 
 /// What the driver of a link should do next.

@@ -3,7 +3,7 @@
 use crossbeam_channel::Select;
 
 use super::{TestNode, durable_hello_from};
-use crate::peers::link::protocol::{LinkProtocol, Step};
+use crate::peers::link::protocol::{LinkProtocol, ProtocolStep};
 use crate::peers::messages::hello::Hello;
 use crate::peers::messages::requests::{PeerReply, PeerRequest, StableReply};
 use crate::replication::{EventualLinkProtocol, ReplicationManager};
@@ -42,7 +42,7 @@ fn a_link_pauses_after_a_refusal_even_if_there_are_new_changes() {
     // This node's clock is so far ahead that the peer would refuse any batch.
     protocol.on_handshake(10_000, &hello);
     node.manager.skew_guard.clock().observe(u64::MAX >> 1);
-    protocol.next(10_000).expect_err("the clock check fails");
+    protocol.choose_step(10_000).expect_err("the clock check fails");
     assert_pauses(&node, &mut protocol, 10_000);
 }
 
@@ -56,8 +56,8 @@ fn assert_pauses(node: &TestNode, protocol: &mut EventualLinkProtocol, refused_a
     let is_expiry_update = false;
     node.manager.cluster.changes().publish(b"k", is_expiry_update, || 1);
 
-    let step = protocol.next(now_ms).expect("a paused link does not fail");
-    assert_eq!(step, Some(Step::Wait { until_ms: refused_at_ms + 5_000 }));
+    let step = protocol.choose_step(now_ms).expect("a paused link does not fail");
+    assert_eq!(step, ProtocolStep::Wait { until_ms: refused_at_ms + 5_000 });
     assert!(protocol.prepare_to_sleep(&mut Select::new()), "the worker would spin");
 }
 
@@ -102,16 +102,16 @@ fn a_round_follows_the_first_hello_that_announces_no_bootstrap() {
         let mut now_ms = 0;
         let mut has_announced_end = false;
         for step_number in 0.. {
-            match protocol.next(now_ms).expect("a step") {
-                Some(Step::Wait { until_ms }) => now_ms = until_ms,
-                Some(Step::Send(requests)) => {
+            match protocol.choose_step(now_ms).expect("a step") {
+                ProtocolStep::Wait { until_ms } => now_ms = until_ms,
+                ProtocolStep::Send(requests) => {
                     if has_announced_end && matches!(requests[0], PeerRequest::ShardDigests) {
                         break;
                     }
                     let reply = reply_to(&requests[0], OTHER_DIGEST);
                     protocol.handle_replies(now_ms, &requests, vec![reply]).expect("a valid reply");
                 }
-                _ => {
+                ProtocolStep::Handshake => {
                     assert!(!has_announced_end, "no round after a bootstrap of {last_step} steps");
                     has_announced_end = step_number >= last_step;
 
@@ -137,8 +137,8 @@ fn every_round_to_a_full_disk_follows_a_poll() {
     let mut has_polled = false;
     let mut round_count = 0;
     for _ in 0..20 {
-        match protocol.next(0).expect("a step") {
-            Some(Step::Send(requests)) => {
+        match protocol.choose_step(0).expect("a step") {
+            ProtocolStep::Send(requests) => {
                 let reply = if matches!(requests[0], PeerRequest::Stable { .. }) {
                     has_polled = true;
                     PeerReply::Error("MISCONF the disk is full".into())
@@ -150,8 +150,8 @@ fn every_round_to_a_full_disk_follows_a_poll() {
                 protocol.handle_replies(0, &requests, vec![reply]).expect("a valid reply");
             }
             // The end of the bootstrap starts a second round at once.
-            Some(Step::Wait { .. }) => node.manager.bootstrap.set_needed(false),
-            _ => {
+            ProtocolStep::Wait { .. } => node.manager.bootstrap.set_needed(false),
+            ProtocolStep::Handshake => {
                 has_polled = false;
                 protocol.on_handshake(0, &hello);
             }
@@ -176,16 +176,16 @@ fn round_start_times(
     while starts.len() < 3 {
         before_step(&node.manager, now_ms);
 
-        match protocol.next(now_ms).expect("a step") {
-            Some(Step::Wait { until_ms }) => now_ms = until_ms,
-            Some(Step::Send(requests)) => {
+        match protocol.choose_step(now_ms).expect("a step") {
+            ProtocolStep::Wait { until_ms } => now_ms = until_ms,
+            ProtocolStep::Send(requests) => {
                 if matches!(requests[0], PeerRequest::ShardDigests) {
                     starts.push(now_ms);
                 }
                 let reply = reply_to(&requests[0], first_shard_digest);
                 protocol.handle_replies(now_ms, &requests, vec![reply]).expect("a valid reply");
             }
-            _ => protocol.on_handshake(now_ms, &hello),
+            ProtocolStep::Handshake => protocol.on_handshake(now_ms, &hello),
         }
     }
     starts

@@ -22,8 +22,8 @@ impl LinkProtocol for IdleProtocol {
         self.sync_state = SyncState::Live;
     }
 
-    fn next(&mut self, _: u64) -> Result<Option<Step>> {
-        Ok(Some(Step::Wait { until_ms: u64::MAX }))
+    fn choose_step(&mut self, _: u64) -> Result<ProtocolStep> {
+        Ok(ProtocolStep::Wait { until_ms: u64::MAX })
     }
 
     fn handle_replies(&mut self, _: u64, _: &[PeerRequest], _: Vec<PeerReply>) -> Result<()> {
