@@ -21,10 +21,12 @@
 //!
 //! - A slow follower can reach the limit too. Its restart loses one request, and a broken
 //!   connection while it catches up loses another. If the majority depends on that follower, this
-//!   can cause a needless election.
+//!   can cause a needless election. Fsyncs of about 3 s are enough to break a connection, because
+//!   a request may wait for two, and the server's links time out after 5 s.
 //! - A [state transfer](super::state_transfer) starts again on each new connection, with small
 //!   requests that get replies. If those replies are less than two election timeouts apart, the
-//!   leader does not step down.
+//!   leader does not step down. If large packets are lost, the server gets such a reply every 5 s,
+//!   so this takes an election timeout above about 2.5 s.
 
 use super::messages::AppendOutcome;
 use super::replica::Replica;

@@ -7,7 +7,13 @@
 //!
 //! A script may be slow, so no lock is held while it runs, and heartbeats go on. But B's link
 //! carries one message at a time, so B's other requests wait. A therefore starts no further run
-//! after [`TIME_SLICE`]. It never interrupts a run, or a slow script could not complete.
+//! after [`TIME_SLICE`]. It never interrupts a run, or a slow script could not complete. Scripts
+//! take turns: one that meets a conflict goes behind the others of its message.
+//!
+//! A message can thus take that slice plus the time limit of one run. A request of B waits for the
+//! previous message and for its own, and fails if that takes more than about `--request-timeout`.
+//! The limit of a run counts processor time, so on an overloaded A, a run can outlast the link's
+//! timeout of 5 s. The script's outcome is then unknown.
 //!
 //! # Invariants
 //!
