@@ -1,10 +1,10 @@
 //! What `WATCH` remembers about a key, so that `EXEC` can tell whether the key has changed.
 //!
 //! If the key has a value, its version is enough, because versions never repeat. A missing key has
-//! no version. Suppose that Ann watches `inbox`, which is missing. Then 100 arrives there, and Ann
-//! reads it. Bob takes the 100, and deletes the key. `inbox` now looks just as it did at Ann's
-//! `WATCH`, yet her transaction must not collect the same 100. This is the *ABA problem*: a state
-//! has changed from A to B and back, and a comparison cannot tell.
+//! no version. Suppose that Ann watches `inbox`, which is missing. Then a payment of 100 arrives
+//! there, and Ann reads it. Bob takes the 100, and deletes the key. `inbox` now looks just as it
+//! did at Ann's `WATCH`, yet her transaction must not collect the same 100. This is the *ABA
+//! problem*: a state has changed from A to B and back, and a comparison cannot tell.
 //!
 //! So the watcher of a missing key gets a [`KeyTracker`]. While a key has a tracker, its shard
 //! counts the values that the key gets.
@@ -52,8 +52,8 @@ impl KeyValueStore {
         KeyWatch::Missing(KeyTracker { store: Arc::downgrade(self), key, values_at_start })
     }
 
-    /// Makes every existing tracker report a value. A store that skips some writes needs this,
-    /// because those writes may have created a tracked key and deleted it again.
+    /// Makes every existing tracker report a value. A Raft state transfer calls this, because it
+    /// skips log entries, which may have created a tracked key and deleted it again.
     pub(crate) fn invalidate_trackers(&self) {
         for index in 0..SHARDS {
             for tracked in self.lock(index).tracked.by_key.values_mut() {
@@ -108,8 +108,8 @@ struct TrackedKey {
     /// How many values the key has got since its first tracker was added.
     value_count: u64,
     /// The version of the entry that the key had when its newest tracker was added. That entry may
-    /// be an expired value. A write that changes nothing, such as a failed `SET … XX`, takes it out
-    /// of the shard and puts it back, which must not count as a new value.
+    /// be an expired value. Every write begins by taking the old entry out of the shard. If it then
+    /// changes nothing, as a failed `SET … XX` does, it puts that entry back, which must not count.
     known_version: Option<Version>,
 }
 

@@ -69,16 +69,16 @@ fn add_real_time_order(graph: &mut Graph, committed: &[&Transaction]) {
         let Outcome::Ok(earlier_end) = earlier.outcome else { continue };
         let first_later = by_start.partition_point(|other| other.start <= earlier_end);
 
-        // The first time at which one of the later transactions has ended. That one plays B.
-        let mut first_later_end = Time::MAX;
+        // `earlier` is A. The best choice for B is the later transaction that ends first.
+        let mut earliest_end = Time::MAX;
         for later in &by_start[first_later..] {
-            if later.start > first_later_end {
+            if later.start > earliest_end {
                 break;
             }
             graph.add(earlier.token, later.token, Reason::RealTime);
 
             if let Outcome::Ok(later_end) = later.outcome {
-                first_later_end = first_later_end.min(later_end);
+                earliest_end = earliest_end.min(later_end);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! The graph of dependencies, and the search for a cycle in it.
 //!
 //! The search first tries to put the transactions in order, which is a *topological sort*. It keeps
-//! removing a transaction that no remaining one has to precede. If none is left in the end, there
-//! is no cycle. Otherwise, a breadth-first search among the rest finds a cycle that is short enough
-//! to read.
+//! removing a transaction that has no incoming edge, together with its outgoing edges. If none is
+//! left in the end, there is no cycle. Otherwise, a breadth-first search among the rest finds a
+//! cycle that is short enough to read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

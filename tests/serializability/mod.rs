@@ -15,9 +15,9 @@
 //! T2: reads `ann`, and finds no note. Writes a note to `bob`: he has gone home.
 //! ```
 //!
-//! Each key alone is linearizable: it was read, and then written. But T1 has missed the write of
-//! T2, so T1 must come first. And T2 has missed the write of T1, so T2 must come first. No order
-//! does both, and no doctor is left. This anomaly is called *write skew*.
+//! A checker that looks at one key finds nothing wrong: the key was read, and then written. But T1
+//! has missed the write of T2, so T1 must come first. And T2 has missed the write of T1, so T2 must
+//! come first. No order does both, and no doctor is left. This anomaly is called *write skew*.
 //!
 //! # The idea
 //!
@@ -70,7 +70,7 @@ pub struct Transaction {
     pub token: Token,
     pub start: Time,
     pub outcome: Outcome,
-    /// The lists that the transaction has read, as far as its client knows.
+    /// The lists that the transaction has read. There are none if its reply was lost.
     pub reads: Lists,
     /// The keys to which it has then appended its token, once each.
     pub appends: Vec<String>,
