@@ -186,6 +186,7 @@ mod tests {
     #[test]
     fn an_expired_value_that_is_put_back_or_deleted_is_no_new_value() {
         let store = Arc::new(KeyValueStore::new());
+        let _earlier_tracker = track(&store);
         let version = Version::from_raft(1, 0, 1);
         store.apply_record(&Record { version, key: KEY, value: Some(b"v"), expiry_ms: Some(1) });
         let tracker = track(&store);

@@ -3,7 +3,7 @@
 use super::clients::{TestClient, serve_clients, write};
 use super::links::{
     FOLLOWER_TERM, TestLink, commit_all, depose, depose_by_writing, elect, elected_leader,
-    follower_of_node_2,
+    follow_node_2, follower_of_node_2,
 };
 use super::*;
 use crate::command::operation::{Mutation, Operation};
@@ -121,6 +121,14 @@ fn confirm_read(follower: &TestNode, link: &mut TestLink, log: &[Arc<Entry>]) {
     follower.append(&request).expect("accepted");
 }
 
+fn assert_aborts_without_forwarding(client: TestClient<OpResults>, link: &mut TestLink) {
+    wait_for("the client to finish", || {
+        assert!(link.try_receive().is_none(), "the transaction was sent to the leader");
+        client.is_finished().then_some(())
+    });
+    assert_eq!(client.result().unwrap(), None);
+}
+
 #[test]
 fn a_lagging_follower_catches_up_before_it_asks_its_trackers() {
     let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
@@ -128,7 +136,7 @@ fn a_lagging_follower_catches_up_before_it_asks_its_trackers() {
     let client = start_exec(&follower, watch_inbox(&follower));
     confirm_read(&follower, &mut link, &log_in_which_inbox_comes_and_goes());
 
-    assert_eq!(client.wait_for_result().unwrap(), None);
+    assert_aborts_without_forwarding(client, &mut link);
 }
 
 /// A program that embeds the node need not commit between its `WATCH` and its `EXEC`.
@@ -147,7 +155,7 @@ fn exec_does_not_reuse_the_read_index_of_its_watch() {
     confirm_read(&follower, &mut link, &log[..1]);
     confirm_read(&follower, &mut link, &log);
 
-    assert_eq!(client.wait_for_result().unwrap(), None);
+    assert_aborts_without_forwarding(client, &mut link);
 }
 
 #[test]
@@ -161,7 +169,7 @@ fn a_state_transfer_aborts_a_transaction_that_watches_a_missing_key() {
     let client = start_exec(&follower, watched);
     confirm_read(&follower, &mut link, &log);
 
-    assert_eq!(client.wait_for_result().unwrap(), None);
+    assert_aborts_without_forwarding(client, &mut link);
 }
 
 /// The key may have come and gone under a later leader, of which this node knows nothing yet.
@@ -175,4 +183,41 @@ fn a_leader_confirms_its_term_before_it_trusts_its_trackers() {
 
     let error = client.wait_for_result().unwrap_err().to_string();
     assert!(error.ends_with("(not stored)"), "{error}");
+}
+
+#[test]
+fn exec_waits_until_the_earlier_writes_of_its_batch_are_applied() {
+    let (leader, mut link) = elected_leader(&ModelDisk::default());
+    let client = start_exec_after_own_writes(&leader);
+
+    commit_all(&leader, &mut link);
+
+    assert_eq!(client.wait_for_result().unwrap(), None);
+}
+
+#[test]
+fn an_exec_that_was_never_sent_is_not_in_doubt_even_if_earlier_writes_are() {
+    let leader = TestNode::with_request_timeout(Duration::from_millis(100));
+    let _old_leader = follow_node_2(&leader);
+    elect(&leader, &mut TestLink::connect(&leader, 3));
+
+    let error = start_exec_after_own_writes(&leader).wait_for_result().unwrap_err().to_string();
+
+    assert!(error.ends_with("(nothing was changed)"), "{error}");
+}
+
+/// Watches `inbox`, creates it, deletes it, and starts an `EXEC`, all without a commit.
+fn start_exec_after_own_writes(leader: &TestNode) -> TestClient<OpResults> {
+    let node = serve_clients(leader);
+    let watched = watch_inbox(leader);
+    let mut state = ConnectionState::default();
+    node.execute(&Operation::put(b"inbox", b"100"), &mut state).unwrap();
+    node.execute(&Operation::delete(b"inbox"), &mut state).unwrap();
+
+    let client =
+        TestClient::spawn(leader, move |_| node.execute_watched(&watched, &[], &mut state));
+
+    // Let the client run until it waits for the commit, or has given up.
+    client.is_held_back();
+    client
 }

@@ -27,3 +27,15 @@ pub use response::{CONTINUE, HttpResponse, content_type};
 pub(crate) fn is_head_request(bytes: &[u8]) -> bool {
     bytes.trim_ascii_start().starts_with(b"HEAD ")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Some clients send an empty line after the body of the previous request.
+    #[test]
+    fn a_head_request_may_follow_an_empty_line() {
+        assert!(is_head_request(b"\r\nHEAD / HTTP/1.1"));
+        assert!(!is_head_request(b"\r\nGET / HTTP/1.1"));
+    }
+}

@@ -256,3 +256,12 @@ fn a_large_request_fits_only_into_an_empty_proposal() {
     assert!(proposal.has_room(&small_put()));
     assert!(!proposal.has_room(&large_put));
 }
+
+/// Each record of an `APPEND` has the whole value, and an entry has room for one of the longest.
+#[test]
+fn one_append_is_sure_to_fit_into_an_entry_but_two_are_not() {
+    let append = Mutation::Key(Operation { key: b"k", action: Action::Append(b"v") });
+
+    assert!(request_of(vec![append]).is_sure_to_fit());
+    assert!(!request_of(vec![append, append]).is_sure_to_fit());
+}
