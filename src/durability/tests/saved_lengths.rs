@@ -203,6 +203,60 @@ fn a_member_that_once_had_a_shorter_log_is_not_excused_for_later_damage() {
 }
 
 #[test]
+fn a_shorter_newest_log_does_not_excuse_the_older_logs_of_a_member() {
+    let disk = ModelDisk::default();
+    LogUser::start(&disk, Role::Member).unwrap().write_frames(1).unwrap();
+    let node = LogUser::start(&disk, Role::Member).unwrap();
+    node.write_frames(1).unwrap();
+    node.log.finish().unwrap();
+
+    for log in [FIRST_LOG, &newest_log(&disk)] {
+        disk.truncate_and_sync(log, 0, LOG_HEADER_BYTES as u64).unwrap();
+    }
+
+    assert!(matches!(LogUser::start(&disk, Role::Member), Err(Error::Corrupt(_))));
+}
+
+/// A copy of a running node can have the beginning of a log, and the snapshot that replaces it.
+#[test]
+fn a_log_that_a_snapshot_replaces_may_be_shorter_than_its_saved_length() {
+    let disk = ModelDisk::default();
+    LogUser::start(&disk, Role::Standalone).unwrap().write_frames(1).unwrap();
+    let header = disk.contents(FIRST_LOG)[..LOG_HEADER_BYTES].to_vec();
+    LogUser::start(&disk, Role::Standalone).unwrap().compact().unwrap();
+
+    let mut copy = disk.all_contents();
+    copy.insert(FIRST_LOG.into(), header);
+
+    let node = LogUser::start(&ModelDisk::with_contents(&copy), Role::Standalone).unwrap();
+    assert_eq!(node.store.size().keys, 1);
+}
+
+/// Otherwise a retry would succeed at once, and the node would report a watermark that it forgets.
+#[test]
+fn a_watermark_that_could_not_be_saved_does_not_count() {
+    let disk = ModelDisk::default();
+    let node = LogUser::start(&disk, Role::Member).unwrap();
+    let saved = node.log.stable_watermark();
+
+    disk.set_faults(Faults { free_bytes: Some(0), ..Faults::default() });
+    node.advance_watermark().expect_err("the disk is full");
+
+    assert_eq!(node.log.stable_watermark(), saved);
+}
+
+#[test]
+fn a_segment_that_is_newer_than_the_current_log_does_not_make_the_manifest_outdated() {
+    let disk = ModelDisk::default();
+    let node = LogUser::start(&disk, Role::Standalone).unwrap();
+    disk.create("0000000003.log").unwrap();
+
+    node.log.finish().unwrap();
+
+    assert_eq!(manifest::read(&disk).unwrap().segments, segments_of(&disk));
+}
+
+#[test]
 fn a_viewer_does_not_hold_a_newer_manifest_against_the_files_that_it_saw() {
     let driver = ExampleLog::new(FsyncPolicy::Always).driver;
     let context = RecoveryContext { is_viewing: true, ..recovery_context(&driver.disk) };
