@@ -96,7 +96,6 @@ pub fn run_until_stopped(
     }
     check_ports_are_free(options, ports.clone())?;
     check_no_standalone_data(configuration)?;
-    check_password_can_be_reread(options)?;
     if options.check {
         return Ok(true);
     }
@@ -160,23 +159,6 @@ fn check_no_standalone_data(configuration: &Configuration) -> Result<()> {
             "{} has the data of a single node; run that node without --nodes, or pass a different \
              --data-dir",
             directory.display()
-        )));
-    }
-    Ok(())
-}
-
-/// Fails if the password comes from a pipe, as with `--password-file <(command)`. The first node
-/// would drain the pipe, and the next one would find it empty, or wait forever.
-fn check_password_can_be_reread(options: &ServerOptions) -> Result<()> {
-    if let Some(file) = &options.password_file
-        && file.exists()
-        && !file.is_file()
-        && !file.is_dir()
-    {
-        return Err(Error::Usage(format!(
-            "the password file {} is a pipe or a device, which can be read only once, but each \
-             node has to read it; use a regular file, or set KVSTORE_PASSWORD instead",
-            file.display()
         )));
     }
     Ok(())

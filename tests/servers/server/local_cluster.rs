@@ -210,13 +210,13 @@ fn the_page_of_the_demo_refuses_a_malformed_head_request_without_a_body() {
 }
 
 #[test]
-fn a_password_in_a_pipe_is_refused_before_any_node_starts() {
+fn a_password_in_a_pipe_gets_an_error_that_names_the_cause() {
     for cluster in ["--nodes 2", "--demo"] {
         let args = format!("server {} {cluster} --password-file /dev/stdin", free_ports(3));
 
         let output = run(&mut kvstore(args), "secret\n");
 
-        output.expect(2, "", "…/dev/stdin is a pipe…KVSTORE_PASSWORD…");
+        output.expect(1, "…", "…/dev/stdin. A pipe can be read only once…KVSTORE_PASSWORD…");
     }
 }
 
