@@ -44,6 +44,12 @@ pub fn run(path: &Path) -> Result<()> {
         Ok(()) => Ok(()),
         // The reader has seen enough, as `head` does. The program ends quietly after this error.
         Err(Error::Io(cause)) if cause.kind() == ErrorKind::BrokenPipe => Err(cause.into()),
+        Err(Error::Io(cause)) if path.is_dir() && cause.kind() != ErrorKind::PermissionDenied => {
+            Err(Error::Fatal(format!(
+                "cannot list all of {}: {cause}; see 'Recovery' in the manual",
+                path.display()
+            )))
+        }
         Err(error) => Err(Error::Fatal(format!("cannot list all of {}: {error}", path.display()))),
     }
 }
@@ -110,7 +116,10 @@ fn format_key(listed: &ListedKey) -> String {
 
 /// Marks an error as one of the output, so that the user does not blame the files.
 fn output_error(cause: io::Error) -> Error {
-    io::Error::new(cause.kind(), format!("cannot write to standard output: {cause}")).into()
+    if cause.kind() == ErrorKind::BrokenPipe {
+        return cause.into();
+    }
+    Error::Fatal(format!("cannot write to standard output: {cause}"))
 }
 
 #[cfg(test)]
