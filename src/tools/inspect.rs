@@ -46,7 +46,8 @@ pub fn run(path: &Path) -> Result<()> {
         Err(Error::Io(cause)) if cause.kind() == ErrorKind::BrokenPipe => Err(cause.into()),
         Err(Error::Io(cause)) if path.is_dir() && cause.kind() != ErrorKind::PermissionDenied => {
             Err(Error::Fatal(format!(
-                "cannot list all of {}: {cause}; see 'Recovery' in the manual",
+                "cannot list all of {}: {cause}; see 'Torn and damaged files' in the manual, on \
+                 the page 'Recovery'",
                 path.display()
             )))
         }
