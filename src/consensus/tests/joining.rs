@@ -9,6 +9,7 @@ use crate::peers::link::status::PeerHandle;
 
 /// Completes a handshake, and returns whether the link sends another `Hello` two seconds later.
 fn repeats_hello(protocol: &mut RaftLinkProtocol) -> bool {
+    protocol.before_hello(0, &hello_from(OWN_ID));
     protocol.on_handshake(0, &Hello::default());
     matches!(protocol.choose_step(2_000), Ok(ProtocolStep::Handshake))
 }
@@ -27,6 +28,21 @@ fn a_new_node_repeats_its_hello_until_its_join_is_committed() {
     let commit = AppendEntries { leader_commit: 1, ..join };
     node.append(&commit).expect("accepted");
     assert!(!repeats_hello(&mut protocol));
+}
+
+/// The peer would refuse this node as a leader, because its last `Hello` named no cluster.
+#[test]
+fn a_node_that_joins_during_a_handshake_repeats_its_hello_at_once() {
+    let node = TestNode::start(&ModelDisk::default());
+    let peer = Arc::new(PeerHandle::new(LinkId(1), ""));
+    peer.set_connected(&hello_from(2));
+    let mut protocol = node.consensus.new_link_protocol(peer);
+
+    protocol.before_hello(0, &Hello { cluster_id: None, ..hello_from(OWN_ID) });
+    node.append(&append_request(1, LOG_START, 1, &[first_entry(1)])).expect("accepted");
+    protocol.on_handshake(0, &hello_from(2));
+
+    assert_eq!(protocol.choose_step(0).expect("a step"), ProtocolStep::Handshake);
 }
 
 /// Returns an empty node that a leader has reached, but has sent no entry.
