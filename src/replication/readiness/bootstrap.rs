@@ -472,7 +472,15 @@ impl Bootstrap {
     pub fn missing_data_reason(&self) -> Option<Reason> {
         // The cached state may be a second old, and a timeout may have passed since then.
         self.update();
+        self.explain_cached_state()
+    }
 
+    /// Returns why this node was waiting for data at the last [`Self::update`], if it was.
+    ///
+    /// The member list may be newer than that state, so the list must not be used to end the wait.
+    /// For example, a node that has just gained a member has nothing left to discover, but only the
+    /// next update makes it wait for that member.
+    pub(crate) fn explain_cached_state(&self) -> Option<Reason> {
         let is_data_arriving = self.is_data_arriving();
         let members = lock(self.cluster.members());
         if let Some(reason) = members.identity_mismatch_reason() {
@@ -490,7 +498,7 @@ impl Bootstrap {
             return Some(Reason::other(symptom));
         }
 
-        if self.is_needed() && may_discover_data(&members, self.cluster.host().uptime_ms()) {
+        if self.is_needed() {
             if !members.is_alone() {
                 return Some(Reason::other("starting: waiting for a peer with data to respond"));
             }
