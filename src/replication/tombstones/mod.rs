@@ -46,9 +46,11 @@
 //!
 //! # Locking
 //!
-//! The lock of the member list orders a sweep against the two events that could make it unsafe: a
-//! node joining ([`TombstoneCollector::drop_all_if_alone`]), and a batch of a handoff being merged
-//! ([`TombstoneCollector::merge_handoff`]). The sweep itself runs without that lock.
+//! The lock of the member list orders a sweep against the events that could make it unsafe: a node
+//! joining ([`TombstoneCollector::drop_all_if_alone`]), a handoff beginning
+//! ([`TombstoneCollector::sweep`]), and a batch of a handoff being merged
+//! ([`TombstoneCollector::merge_handoff`]). The tombstones themselves are dropped without that
+//! lock. A member that is removed meanwhile has already agreed that they may go.
 
 mod quiet_timers;
 pub mod stability;
@@ -102,7 +104,7 @@ pub struct TombstoneCollector {
     timers: Mutex<QuietTimers>,
     /// The uptime until which the links send `PEER STABLE`.
     poll_until_ms: AtomicU64,
-    /// Whether the store had any tombstone when [`Self::drop_stable`] last looked.
+    /// Whether the store had any tombstone when [`Self::prepare_sweep`] last looked.
     has_tombstones: AtomicBool,
     /// Whether one of them was older than [`OVERDUE_AGE_MS`].
     has_overdue_tombstones: AtomicBool,
@@ -162,7 +164,9 @@ impl TombstoneCollector {
         drop(members);
 
         self.drop_all_if_alone();
-        self.drop_stable();
+        if let Some(horizon) = self.prepare_sweep() {
+            self.sweep(horizon, |_| true);
+        }
     }
 
     /// Makes this node wait for a whole quiet period before it concludes that it is alone. The
@@ -201,11 +205,12 @@ impl TombstoneCollector {
         self.sweep(horizon, |_| true);
     }
 
-    /// Drops the tombstones that no other node needs, unless this node is alone.
-    fn drop_stable(&self) {
+    /// Returns the timestamp before which no other node needs a tombstone. Returns `None` if this
+    /// node is alone, is receiving a handoff, or has no tombstones.
+    pub(super) fn prepare_sweep(&self) -> Option<Timestamp> {
         let members = lock(self.cluster.members());
         if members.is_alone() || self.timers(&members).has_active_handoff(&members) {
-            return;
+            return None;
         }
         let has_known_members = !members.member_ids().is_empty();
         let has_silent_seed = has_silent_seed(&members);
@@ -221,7 +226,7 @@ impl TombstoneCollector {
         self.has_tombstones.store(has_tombstones, Ordering::Relaxed);
         self.has_overdue_tombstones.store(is_overdue, Ordering::Relaxed);
         if !has_tombstones {
-            return;
+            return None;
         }
 
         self.extend_polling(self.cluster.host().uptime_ms());
@@ -236,7 +241,7 @@ impl TombstoneCollector {
         } else {
             grace_horizon
         };
-        self.sweep(horizon, |_| true);
+        Some(horizon)
     }
 
     /// Undoes expiries that happened too early, because a clock was ahead by more than
@@ -252,16 +257,24 @@ impl TombstoneCollector {
         }
     }
 
-    /// Drops the tombstones older than `horizon` that match `predicate`. If any tombstone is that
-    /// old, this ends all handoffs.
-    fn sweep(&self, horizon: Timestamp, predicate: impl Fn(&Entry) -> bool) {
+    /// Drops the tombstones older than `horizon` that match `predicate`, unless a handoff is
+    /// active. If any tombstone is that old, this ends the handoffs that have fallen silent.
+    pub(super) fn sweep(&self, horizon: Timestamp, predicate: impl Fn(&Entry) -> bool) {
         if self.store.oldest_tombstone() >= horizon {
             return;
         }
 
-        // Once a tombstone is gone, a removed node could bring its key back. Taking the lock also
-        // waits for a batch that `merge_handoff` is merging.
-        lock(self.cluster.members()).handoffs.clear();
+        // A `PEER FORGET` may have opened a handoff since the caller chose the horizon. Taking the
+        // lock also waits for a batch that `merge_handoff` is merging.
+        let mut members = lock(self.cluster.members());
+        let is_receiving_handoff = self.timers(&members).has_active_handoff(&members);
+        if is_receiving_handoff {
+            return;
+        }
+
+        // Once a tombstone is gone, a removed node could bring its key back.
+        members.handoffs.clear();
+        drop(members);
 
         let count = self.store.drop_tombstones(horizon, predicate);
         metrics::add(&self.dropped_count, count as u64);
@@ -382,12 +395,7 @@ impl TombstoneCollector {
     /// Drops the tombstones that a peer has already dropped with this node's agreement. They are
     /// here again if this node has restarted and replayed its log.
     pub(super) fn adopt_gc_horizon(&self, peer_horizon: Timestamp) {
-        let members = lock(self.cluster.members());
-        if self.timers(&members).has_active_handoff(&members) {
-            return;
-        }
-        let own_run_id = members.identity.run_id;
-        drop(members);
+        let own_run_id = self.cluster.own_run_id();
 
         // Spare the deletes of this incarnation. If the clock was set back during the restart, they
         // can be older than the horizon although no other node has seen them.

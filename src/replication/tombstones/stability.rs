@@ -232,7 +232,9 @@ impl Stability {
     }
 
     /// Step 3: returns the timestamp before which tombstones may be dropped, at most `limit`.
-    /// Assumes that the caller drops them.
+    ///
+    /// The GC horizon advances even if a new handoff then postpones the sweep. It records what the
+    /// members have agreed to, so older tombstones may be gone, but need not be.
     pub(super) fn advance_gc_horizon(&mut self, limit: Timestamp) -> Timestamp {
         let horizon = self.min_stable().min(limit);
 
