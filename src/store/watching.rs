@@ -13,19 +13,26 @@
 //!
 //! - A value is counted under its shard's lock, so no reader sees a value that is not counted yet.
 //! - A shard forgets a key when the key's last tracker is dropped.
+//! - A tracker never locks a shard, because a program may drop one in a callback that runs under a
+//!   shard's lock. So the counts have a lock of their own, under which nothing else is locked.
 //!
 //! # What is left out
 //!
 //! A transaction stores only the final state of each key. So if it creates a key and deletes it
 //! again, nothing is counted. No other request can have read such a value.
+//!
+//! `EXEC` asks its trackers first, and compares the versions later. It misses a value that comes
+//! and goes in between, but its client has sent the whole transaction by then.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::fmt;
+use std::sync::{Arc, Mutex, Weak};
 
 use super::KeyValueStore;
 use super::digest::SHARDS;
 use super::record::Entry;
 use super::version::Version;
+use crate::base::locks::lock;
 
 /// The state in which `WATCH` has found a key.
 #[derive(Debug)]
@@ -37,7 +44,7 @@ pub(crate) enum KeyWatch {
 
 impl KeyValueStore {
     /// Starts to watch a key. A value that has expired by `now_ms` counts as missing.
-    pub(crate) fn watch(self: &Arc<Self>, key: &[u8], now_ms: u64) -> KeyWatch {
+    pub(crate) fn watch(&self, key: &[u8], now_ms: u64) -> KeyWatch {
         // Keep the lock until the tracker is added, or a value could arrive without being counted.
         let (_hash, mut shard) = self.lock_key(key);
 
@@ -46,29 +53,25 @@ impl KeyValueStore {
             return KeyWatch::Present(version);
         }
 
-        let key: Arc<[u8]> = key.into();
         let stored_version = entry.map(Entry::version);
-        let values_at_start = shard.tracked.add_tracker(&key, stored_version);
-        KeyWatch::Missing(KeyTracker { store: Arc::downgrade(self), key, values_at_start })
+        KeyWatch::Missing(shard.tracked.add_tracker(key, stored_version))
     }
 
     /// Makes every existing tracker report a value. A Raft state transfer calls this, because it
     /// skips log entries, which may have created a tracked key and deleted it again.
     pub(crate) fn invalidate_trackers(&self) {
         for index in 0..SHARDS {
-            for tracked in self.lock(index).tracked.by_key.values_mut() {
+            let Some(table) = self.lock(index).tracked.table() else { continue };
+            for tracked in lock(&table).values_mut() {
                 tracked.value_count += 1;
             }
         }
     }
 }
 
-/// Notices when a missing key gets a value. Asking or dropping a tracker locks the key's shard, so
-/// the caller must hold no shard's lock.
-#[derive(Debug)]
+/// Notices when a missing key gets a value.
 pub(crate) struct KeyTracker {
-    /// Weak, so that a forgotten tracker does not keep the data of a dropped node in memory.
-    store: Weak<KeyValueStore>,
+    table: Arc<TrackingTable>,
     key: Arc<[u8]>,
     /// The key's [`TrackedKey::value_count`] at the `WATCH`.
     values_at_start: u64,
@@ -77,30 +80,36 @@ pub(crate) struct KeyTracker {
 impl KeyTracker {
     /// Returns whether the key has had a value since [`KeyValueStore::watch`].
     pub(crate) fn has_seen_value(&self) -> bool {
-        // Without the store, nothing proves that the key has stayed missing.
-        let Some(store) = self.store.upgrade() else {
-            return true;
-        };
-
-        let (_hash, shard) = store.lock_key(&self.key);
-        shard.tracked.by_key[&self.key].value_count != self.values_at_start
+        // The shard has the only weak reference. Without the shard, nothing proves that the key has
+        // stayed missing.
+        let is_store_dropped = Arc::weak_count(&self.table) == 0;
+        is_store_dropped || lock(&self.table)[&self.key].value_count != self.values_at_start
     }
 }
 
 impl Drop for KeyTracker {
     fn drop(&mut self) {
-        if let Some(store) = self.store.upgrade() {
-            let (_hash, mut shard) = store.lock_key(&self.key);
-            shard.tracked.remove_tracker(&self.key);
+        let mut table = lock(&self.table);
+        let Some(tracked) = table.get_mut(&self.key) else {
+            return;
+        };
+
+        tracked.tracker_count -= 1;
+        if tracked.tracker_count == 0 {
+            table.remove(&self.key);
         }
     }
 }
 
-/// The keys of one shard that have trackers.
-#[derive(Default)]
-pub(super) struct TrackedKeys {
-    by_key: BTreeMap<Arc<[u8]>, TrackedKey>,
+// Leave out the table, which also has the keys that other clients are watching.
+impl fmt::Debug for KeyTracker {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.debug_struct("KeyTracker").field("key", &self.key).finish_non_exhaustive()
+    }
 }
+
+/// The keys of one shard that have trackers. Those trackers own the table together.
+type TrackingTable = Mutex<BTreeMap<Arc<[u8]>, TrackedKey>>;
 
 #[derive(Default)]
 struct TrackedKey {
@@ -113,18 +122,30 @@ struct TrackedKey {
     known_version: Option<Version>,
 }
 
+/// A shard's access to its [`TrackingTable`].
+#[derive(Default)]
+pub(super) struct TrackedKeys {
+    /// Weak, so that the table goes with its last tracker, and writes no longer have to lock it.
+    table: Option<Weak<TrackingTable>>,
+}
+
 impl TrackedKeys {
     /// Notes that `entry` is being put into the shard.
     #[inline]
     pub(super) fn observe(&mut self, entry: &Entry) {
-        if !self.by_key.is_empty() {
+        if self.table.is_some() {
             self.count_if_new_value(entry);
         }
     }
 
     #[cold]
     fn count_if_new_value(&mut self, entry: &Entry) {
-        let Some(tracked) = self.by_key.get_mut(entry.key()) else {
+        let Some(table) = self.table() else {
+            self.table = None;
+            return;
+        };
+        let mut table = lock(&table);
+        let Some(tracked) = table.get_mut(entry.key()) else {
             return;
         };
 
@@ -134,28 +155,31 @@ impl TrackedKeys {
         }
     }
 
-    /// Registers one more tracker of `key`, and returns the key's count of values so far.
-    fn add_tracker(&mut self, key: &Arc<[u8]>, stored_version: Option<Version>) -> u64 {
-        let tracked = self.by_key.entry(Arc::clone(key)).or_default();
+    fn add_tracker(&mut self, key: &[u8], stored_version: Option<Version>) -> KeyTracker {
+        let table = self.table().unwrap_or_default();
+        self.table = Some(Arc::downgrade(&table));
+
+        let key: Arc<[u8]> = key.into();
+        let mut locked_table = lock(&table);
+        let tracked = locked_table.entry(Arc::clone(&key)).or_default();
         tracked.tracker_count += 1;
         tracked.known_version = stored_version;
-        tracked.value_count
+
+        KeyTracker { table: Arc::clone(&table), key, values_at_start: tracked.value_count }
     }
 
-    fn remove_tracker(&mut self, key: &[u8]) {
-        let Some(tracked) = self.by_key.get_mut(key) else {
-            return;
-        };
-
-        tracked.tracker_count -= 1;
-        if tracked.tracker_count == 0 {
-            self.by_key.remove(key);
-        }
+    /// Returns the table, unless the shard has no trackers.
+    fn table(&self) -> Option<Arc<TrackingTable>> {
+        self.table.as_ref()?.upgrade()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
+
     use super::*;
     use crate::store::record::Record;
     use crate::store::tests::write_next_version;
@@ -163,7 +187,7 @@ mod tests {
     const KEY: &[u8] = b"inbox";
     const NOW_MS: u64 = 1_000;
 
-    fn track(store: &Arc<KeyValueStore>) -> KeyTracker {
+    fn track(store: &KeyValueStore) -> KeyTracker {
         match store.watch(KEY, NOW_MS) {
             KeyWatch::Missing(tracker) => tracker,
             KeyWatch::Present(_) => panic!("the key has a value"),
@@ -172,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_tracker_sees_only_the_values_after_its_own_start() {
-        let store = Arc::new(KeyValueStore::new());
+        let store = KeyValueStore::new();
 
         let early = track(&store);
         write_next_version(&store, KEY, Some(b"100"));
@@ -185,7 +209,7 @@ mod tests {
 
     #[test]
     fn an_expired_value_that_is_put_back_or_deleted_is_no_new_value() {
-        let store = Arc::new(KeyValueStore::new());
+        let store = KeyValueStore::new();
         let _earlier_tracker = track(&store);
         let version = Version::from_raft(1, 0, 1);
         store.apply_record(&Record { version, key: KEY, value: Some(b"v"), expiry_ms: Some(1) });
@@ -199,14 +223,43 @@ mod tests {
 
     #[test]
     fn a_shard_forgets_a_key_with_its_last_tracker() {
-        let store = Arc::new(KeyValueStore::new());
-        let count_tracked_keys = || store.lock_key(KEY).1.tracked.by_key.len();
+        let store = KeyValueStore::new();
         let first = track(&store);
         let second = track(&store);
+        let table = Arc::clone(&first.table);
 
         drop(first);
-        assert_eq!(count_tracked_keys(), 1);
+        assert_eq!(lock(&table).len(), 1);
         drop(second);
-        assert_eq!(count_tracked_keys(), 0);
+        assert_eq!(lock(&table).len(), 0);
+
+        drop(table);
+        write_next_version(&store, KEY, Some(b"100"));
+        assert!(store.lock_key(KEY).1.tracked.table.is_none(), "writes still take the slow path");
+    }
+
+    /// A program may drop its `Watched` in the callback of `Node::get`.
+    #[test]
+    fn a_tracker_can_be_dropped_while_its_shard_is_locked() {
+        let (sender, finished) = mpsc::channel();
+
+        thread::spawn(move || {
+            let store = KeyValueStore::new();
+            let tracker = track(&store);
+            store.get(KEY, |_| drop(tracker));
+            sender.send(()).expect("the test is waiting");
+        });
+
+        finished.recv_timeout(Duration::from_secs(60)).expect("no deadlock");
+    }
+
+    #[test]
+    fn a_tracker_that_outlives_its_store_reports_a_value() {
+        let store = KeyValueStore::new();
+        let tracker = track(&store);
+
+        drop(store);
+
+        assert!(tracker.has_seen_value());
     }
 }
