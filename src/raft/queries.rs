@@ -133,13 +133,14 @@ impl Replica {
     ///
     /// A follower learns that a forwarded write has succeeded from its own log. So it forwards
     /// nothing while that log is not advancing: when its disk is failing, during a state transfer,
-    /// or when it is not a member.
+    /// when the log has diverged from the leader's, or when the node is not a member.
     pub fn can_forward_to_leader(&self) -> bool {
         let is_follower_of_leader = self.leader().is_some_and(|leader| leader != self.id);
 
         is_follower_of_leader
             && self.disk_failure.is_none()
             && !self.is_receiving()
+            && !self.has_diverged
             && self.members().nodes.contains_key(&self.id)
     }
 
