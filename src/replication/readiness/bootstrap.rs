@@ -260,12 +260,21 @@ impl Bootstrap {
 
     /// Records that the link's peer, in its incarnation `run_id`, has completed a sync. While both
     /// nodes are bootstrapping, a sync with data does not count, and cancels any earlier one.
-    pub(crate) fn record_completed_sync(&self, link_id: LinkId, run_id: RunId) {
+    ///
+    /// `has_announced_bootstrap` is what the peer last said on the connection of this sync. The
+    /// member list is not enough, because an older HELLO on another connection can arrive later.
+    pub(crate) fn record_completed_sync(
+        &self,
+        link_id: LinkId,
+        run_id: RunId,
+        has_announced_bootstrap: bool,
+    ) {
         let has_shown_data = lock(&self.sources).syncs.has_shown_data(link_id, run_id);
 
         // The peer may have been empty when the round began, and found a source of its own since.
         // Its records may then be just a part of the data, and the cluster no longer looks empty.
-        let is_partial_copy = has_shown_data && self.is_peer_bootstrapping(link_id);
+        let is_bootstrapping = has_announced_bootstrap || self.is_peer_bootstrapping(link_id);
+        let is_partial_copy = has_shown_data && is_bootstrapping;
         if is_partial_copy && self.is_needed() {
             lock(&self.sources).syncs.reset(link_id);
             self.update();

@@ -10,7 +10,7 @@ use crate::base::thread_group::ThreadGroup;
 use crate::base::types::NodeId;
 use crate::command::operation::OpResult;
 use crate::command::{DataCommand, ParsedCommand};
-use crate::config::{FsyncPolicy, Settings};
+use crate::config::{Configuration, FsyncPolicy, Settings};
 use crate::durability::Durability;
 use crate::durability::tests::disk_model::ModelDisk;
 use crate::durability::tests::{configuration, recover_store};
@@ -49,6 +49,10 @@ impl DurableNode {
     pub fn start(disk: ModelDisk, policy: FsyncPolicy) -> Self {
         let mut configuration = configuration(policy);
         configuration.limits.seeds_timeout = Duration::ZERO;
+        DurableNode::start_with(disk, configuration)
+    }
+
+    pub fn start_with(disk: ModelDisk, configuration: Configuration) -> Self {
         let store = Arc::new(KeyValueStore::new());
         let durability = Arc::new(Durability::on_model_disk(&disk, &configuration, &store));
 

@@ -11,6 +11,8 @@ use crate::base::locks::lock;
 use crate::base::reason::{Cause, Reason};
 use crate::base::types::NodeId;
 use crate::command::operation::Operation;
+use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::handshake::verdict::Verdict;
 use crate::peers::link::inbound::InboundPeer;
 use crate::peers::link::protocol::LinkProtocol;
 use crate::peers::link::status::PeerState;
@@ -196,4 +198,21 @@ fn a_drain_is_complete_only_when_a_connected_member_has_acknowledged() {
     let offset = node.manager.cluster.changes().end_offset();
     link.edit_status(|status| status.acked = Some(Checkpoint { offset, timestamp: 0 }));
     assert!(is_fully_drained(&node.manager.cluster));
+}
+
+/// A handshake reaches its verdict first, and locks the member list again for each later step.
+#[test]
+fn a_handshake_that_began_before_peer_forget_does_not_undo_it() {
+    const BYSTANDER: NodeId = 4;
+    let (node, _connection) = TestNode::joined_by_node_3();
+    let members = node.manager.cluster.members();
+    let link_id = node.link_to(3).peer.link_id;
+    let reply = Hello { bans: vec![OWN.node_id, BYSTANDER], ..hello_from(3) };
+
+    node.forget(3);
+    let _ = node.manager.clone().apply_verdict(&reply, Verdict::SelfRemoved);
+    let _ = lock(members).handle_member_reply(link_id, &reply.address, &reply);
+
+    assert!(!node.is_fenced(), "a removed node has fenced this one");
+    assert!(!lock(members).bans.contains(&BYSTANDER), "a removed node has banned another");
 }
