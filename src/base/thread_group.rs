@@ -38,7 +38,7 @@ use std::thread::{self, JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use crate::base::error::{Error, Result};
-use crate::base::locks::{Latch, lock, unpoisoned};
+use crate::base::locks::{Latch, explain_spawn_error, lock, unpoisoned};
 
 /// How long [`ThreadGroup::join`] waits before it repeats the interrupts.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
@@ -85,7 +85,7 @@ impl ThreadGroup {
     ///
     /// If the group has been cancelled, `run` is dropped without being called.
     pub fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        self.spawn_with(thread::Builder::new().name(name.into()), run)
+        self.spawn_with(thread::Builder::new().name(name.into()), run).map_err(explain_spawn_error)
     }
 
     /// Like [`ThreadGroup::spawn`], for a thread that needs more settings than a name.

@@ -11,11 +11,12 @@
 //! Doubt arises only in eventual mode. In Raft mode, the store holds only committed entries.
 
 use std::collections::HashSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::atomic::Ordering;
 
 use log::{error, info};
 
+use super::files::is_out_of_space;
 use super::frame::Frames;
 use super::segment::{SegmentKind, SegmentNumber};
 use super::write_ahead_log::{CurrentSegment, RETAINED_BUFFER_BYTES, WriteAheadLog};
@@ -36,12 +37,9 @@ pub struct DiskFailure {
 impl DiskFailure {
     /// Creates a failure with no keys in doubt. `context` says what the log was trying to do.
     pub fn new(context: &str, error: &io::Error, log_kind: SegmentKind) -> Self {
-        let is_out_of_space =
-            matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-
         DiskFailure {
             reason: format!("{context}: {error}"),
-            is_disk_full: is_out_of_space && !log_kind.is_raft(),
+            is_disk_full: is_out_of_space(error) && !log_kind.is_raft(),
             in_doubt: HashSet::new(),
         }
     }

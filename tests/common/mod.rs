@@ -60,6 +60,7 @@ mod status;
 mod terminal;
 mod transcript;
 pub mod uneven;
+pub mod unused_user;
 mod wait;
 mod writers;
 

@@ -8,8 +8,9 @@
 
 use std::io;
 use std::sync::{OnceLock, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
+
+use crate::base::locks::spawn;
 
 /// A signal that follows the first one within this time counts as the same request.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
@@ -33,7 +34,7 @@ impl ReceivedSignals {
     /// keeping later signals from being handled.
     pub(super) fn new(callback: impl FnOnce() + Send + 'static) -> io::Result<Self> {
         let (callback_trigger, receiver) = mpsc::channel();
-        thread::Builder::new().name("signals".into()).spawn(move || {
+        spawn("signals", move || {
             if receiver.recv().is_ok() {
                 callback();
             }

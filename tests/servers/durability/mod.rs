@@ -7,6 +7,7 @@
 //! - Only one server uses a directory, and it touches nothing outside it: `directory.rs`.
 //! - A file system without `fsync` or `flock` is worked around or refused: `file_systems.rs`.
 //! - A backup made of hard links stays intact: `copies.rs`.
+//! - A lack of threads or descriptors is not taken for a fault of the disk: `resources.rs`.
 //!
 //! Killing a process leaves the page cache intact, so these tests cannot show what a power loss
 //! does. `src/durability/tests/power_loss.rs` does that with a simulated disk.
@@ -20,4 +21,5 @@ mod directory;
 mod file_systems;
 mod full_disks;
 mod log;
+mod resources;
 mod sample_data;

@@ -1,21 +1,20 @@
 //! Each connection costs a thread, a file descriptor and buffers. The server limits their number,
 //! closes those that stall, and survives when the system has no more threads or descriptors.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::config::Configuration;
-use tempfile::TempDir;
 
 use super::authentication::connect_and_authenticate;
 use crate::common::uneven::uneven_len;
+use crate::common::unused_user::UnusedUser;
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_like, binary, command_from, count_descriptors,
-    cpu_time, encode_pipeline, have, have_privilege, have_proc, poll, require, resident_bytes, run,
+    cpu_time, encode_pipeline, have, have_proc, poll, require, resident_bytes, run,
     serve_in_process, start_and_connect, wait_until,
 };
 
@@ -316,27 +315,14 @@ fn a_failed_thread_spawn_closes_only_its_connection() {
     const SPARE_THREADS: usize = 4;
     const CONNECTION_COUNT: usize = 12;
 
-    require!(have("setpriv", "util-linux") && have("prlimit", "util-linux"));
     require!(have_proc("resources"));
-
-    // The limit on threads is per user, and does not apply to root. So the server runs as an unused
-    // user, from a copy of the binary that this user can read.
-    let user_id = 50_000 + std::process::id() % 10_000;
-    let as_user = format!("setpriv --reuid {user_id} --clear-groups");
-    require!(have_privilege("become another user", command_from(&as_user).arg("true")));
-
-    let directory = TempDir::new().unwrap();
-    let program = directory.path().join("kvstore");
-    fs::copy(binary(), &program).unwrap();
-    fs::set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
-    let mut command = command_from(&as_user);
-    command.arg(&program).args(["server", "0"]);
+    let Some(user) = UnusedUser::create() else { return };
+    let command = user.command("./kvstore server 0");
     let mut server = Server::spawn(command).expect("the server starts");
 
     let pid = server.pid();
     let threads_max = fs::read_dir(format!("/proc/{pid}/task")).unwrap().count() + SPARE_THREADS;
-    let mut prlimit = command_from(format!("{as_user} prlimit --pid {pid} --nproc={threads_max}"));
-    run(&mut prlimit, "").success();
+    user.limit_threads(&server, threads_max);
 
     let mut connections = open_connections(&server, CONNECTION_COUNT);
     let mut served = 0;

@@ -1,0 +1,58 @@
+//! A node whose files are fine, but which cannot get another thread or file descriptor.
+
+use super::sample_data::create_sample_directory;
+use crate::common::unused_user::UnusedUser;
+use crate::common::{
+    Server, assert_lacks_message, assert_like, binary, command_from, have, require,
+};
+
+/// Every node starts with this many threads or descriptors.
+const AMPLE_LIMIT: usize = 40;
+
+/// Raises a limit step by step until the node starts, so that each part of the start fails in turn.
+/// The last line of each failure must contain `cause`.
+fn check_failed_starts(
+    lowest_limit: usize,
+    cause: &str,
+    start: impl Fn(usize) -> Result<Server, String>,
+) {
+    for limit in lowest_limit..AMPLE_LIMIT {
+        let Err(failure) = start(limit) else {
+            assert!(limit > lowest_limit, "the limit has no effect");
+            return;
+        };
+
+        assert_like(&failure, "exit status: 1…");
+        assert_like(failure.lines().last().unwrap(), format!("…{cause}…"));
+        for unsafe_advice in ["damaged files", "choose another directory"] {
+            assert_lacks_message(&failure, "src/durability", unsafe_advice);
+        }
+    }
+    panic!("the node never starts");
+}
+
+#[test]
+fn a_start_that_lacks_threads_says_so() {
+    let Some(user) = UnusedUser::create() else { return };
+
+    for options in ["--data-dir eventual", "--data-dir raft --raft"] {
+        check_failed_starts(1, "cannot start a thread", |limit| {
+            let line = format!("prlimit --nproc={limit} ./kvstore server 0 {options}");
+            Server::spawn(user.command(&line))
+        });
+    }
+}
+
+#[test]
+fn a_start_that_lacks_descriptors_says_so() {
+    // The standard streams, and one for loading the program.
+    const DESCRIPTORS_MIN: usize = 4;
+    require!(have("prlimit", "util-linux"));
+    let directory = create_sample_directory();
+
+    check_failed_starts(DESCRIPTORS_MIN, "Too many open files", |limit| {
+        let mut command = command_from(format!("prlimit --nofile={limit}"));
+        command.arg(binary()).args(["server", "0", "--data-dir"]).arg(directory.path());
+        Server::spawn(command)
+    });
+}
