@@ -5,6 +5,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
 use std::process::{self, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -40,6 +41,11 @@ impl UnusedUser {
         fs::set_permissions(program, Permissions::from_mode(0o755)).expect("share the program");
         chown(&user.home, Some(id), None).expect("hand over the directory");
         Some(user)
+    }
+
+    /// Returns the directory in which this user's commands run.
+    pub fn home(&self) -> &Path {
+        self.home.path()
     }
 
     /// Returns a command that runs as this user, for whom the program is `./kvstore`.

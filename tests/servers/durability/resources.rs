@@ -1,6 +1,8 @@
 //! A node whose files are fine, but which cannot get another thread or file descriptor.
 
-use super::sample_data::create_sample_directory;
+use std::fs;
+
+use super::sample_data::{create_sample_directory, find_file};
 use crate::common::unused_user::UnusedUser;
 use crate::common::{
     Server, assert_lacks_message, assert_like, binary, command_from, have, require,
@@ -55,4 +57,23 @@ fn a_start_that_lacks_descriptors_says_so() {
         command.arg(binary()).args(["server", "0", "--data-dir"]).arg(directory.path());
         Server::spawn(command)
     });
+}
+
+#[test]
+fn a_stop_that_cannot_start_a_thread_still_fsyncs() {
+    let Some(user) = UnusedUser::create() else { return };
+    let command = user.command("./kvstore server 0 --data-dir data --fsync never");
+    let mut server = Server::spawn(command).expect("the server starts");
+    let mut connection = server.connect();
+    connection.set("k", "v");
+
+    user.limit_threads(&server, 1);
+    connection.send("SHUTDOWN\n");
+    assert_eq!(server.exit_code(), Some(0), "{}", server.log());
+
+    // The saved length counts only the bytes that were fsynced.
+    let directory = user.home().join("data");
+    let log_len = fs::metadata(find_file(&directory, "log")).unwrap().len();
+    let manifest = fs::read_to_string(directory.join("segments")).unwrap();
+    assert_like(manifest, format!("…length 0000000001.log {log_len}\n…"));
 }
