@@ -92,3 +92,19 @@ fn reserved_space_lets_a_snapshot_succeed_on_a_full_disk() {
     driver.persist().unwrap();
     assert_survives_power_losses(&driver.disk, 20, &live_values(&driver.store));
 }
+
+/// Another node on the same disk may need just that space to finish its own snapshot.
+#[test]
+fn a_snapshot_that_does_not_fit_gives_up_the_reserve() {
+    const RESERVED_BYTES: usize = 100;
+    let mut driver = ExampleLog::new(FsyncPolicy::Always).driver;
+    driver.disk.reserve(RESERVE_FILE, RESERVED_BYTES as u64).unwrap();
+    driver.disk.set_faults(almost_no_space());
+    driver.put("key", &[1; 50]);
+    driver.persist().expect_err("the disk is full");
+
+    driver.compact().expect_err("the reserve is too small");
+
+    let other_file = driver.disk.create("other").unwrap();
+    other_file.append(&[0; RESERVED_BYTES]).expect("the space is free");
+}
