@@ -48,9 +48,7 @@ impl SnapshotHooks for RaftSnapshotHooks {
     /// its log has diverged, instead of letting a new leader replace them.
     fn on_copied(&self) {
         let index_to_record = self.driver.inspect_replica(|replica| {
-            // Record nothing if the commit index is just the base. With `--force-new-cluster`, the
-            // base lies beyond the end of the old log. If the snapshot then failed, the marker
-            // would stay in that log, and declare its uncommitted entries committed.
+            // The snapshot itself says that the entries up to its base are committed.
             let is_beyond_base = replica.commit_index() > replica.log().last_compacted.index;
             is_beyond_base.then_some(replica.commit_index())
         });

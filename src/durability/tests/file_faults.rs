@@ -1,9 +1,11 @@
 //! Tries each [`Fault`] on each file of a data directory, in both modes, after a crash and after a
 //! graceful stop. The node must keep all its data, or refuse to start, or have an [`Exception`].
+//! A salvage that fails halfway must not turn a refusal into a silent loss.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
-use super::log_user::{LogUser, ROLES, Role, newest_log};
+use super::log_user::{LogUser, ROLES, Role, newest_log, segments_of};
 use super::*;
 use crate::durability::frame::FrameHeader;
 use crate::durability::manifest::MANIFEST_FILE;
@@ -82,6 +84,56 @@ fn a_fault_in_any_file_is_harmless_or_refused_or_a_known_exception() {
     }
 
     assert_eq!(exceptions.len(), 4, "only these exceptions are still needed: {exceptions:?}");
+}
+
+#[test]
+fn a_salvage_that_fails_leaves_the_damage_visible_or_says_that_it_is_repaired() {
+    for role in [Role::Standalone, Role::Raft] {
+        let directory = Directory::write(role, LastRun::Rotated, Ending::GracefulStop).unwrap();
+        let log = directory.newest_log.as_str();
+
+        for (file, fault) in [
+            (log, Fault::Deleted),
+            (log, Fault::CutBetweenFrames),
+            (log, Fault::ChangedByte),
+            ("node", Fault::Deleted),
+        ] {
+            let files = with_fault(&directory.files, file, fault);
+            fail_each_operation_of_salvage(&files, role, &format!("{role:?}: {file} {fault:?}"));
+        }
+    }
+}
+
+fn fail_each_operation_of_salvage(files: &FileContents, role: Role, case: &str) {
+    let old_snapshot = newest_snapshot(&ModelDisk::with_contents(files));
+    let expected = LogUser::salvage(&ModelDisk::with_contents(files), role).unwrap();
+
+    for operation in 0.. {
+        let case = format!("{case}, operation {operation}");
+        let disk = ModelDisk::with_contents(files);
+        disk.fail_once_after(operation, ErrorKind::StorageFull);
+        let result = LogUser::salvage(&disk, role);
+        if disk.has_pending_failure() {
+            return;
+        }
+
+        if let Err(error) = result {
+            let is_repaired = newest_snapshot(&disk) > old_snapshot;
+            let claim = if is_repaired { "the repair has happened" } else { "was not changed" };
+            assert!(error.to_string().contains(claim), "{case}: {error}");
+        }
+
+        for after in disk.after_crashes(2, &mut Random(operation)) {
+            let is_repaired = newest_snapshot(&after) > old_snapshot;
+            let may_start = is_repaired && after.all_contents().contains_key("node");
+            assert_eq!(LogUser::start(&after, role).is_ok(), may_start, "{case}");
+            assert_eq!(LogUser::salvage(&after, role).expect(&case), expected, "{case}");
+        }
+    }
+}
+
+fn newest_snapshot(disk: &ModelDisk) -> Option<SegmentName> {
+    segments_of(disk).into_iter().rfind(|name| name.kind.is_snapshot())
 }
 
 /// An intact data directory, and how it came about.
@@ -163,9 +215,7 @@ impl Directory {
 
         // The manual's steps for a salvage begin by removing this file.
         let _ = disk.remove("node");
-        let salvaged =
-            LogUser::start_with(&disk, role, FsyncSupport::Available, &salvage_configuration());
-        assert_eq!(salvaged.err().map(|error| error.to_string()), None, "{case}");
+        LogUser::salvage(&disk, role).expect(&case);
         None
     }
 

@@ -4,6 +4,7 @@
 //! cannot notice a gap between two entries, so the checks of the files have to find every loss.
 
 use super::*;
+use crate::durability::RecoveredDirectory;
 use crate::durability::replay::RecordBatch;
 use crate::durability::segment::{RAFT_HEADER_BYTES, RAFT_STATE};
 use crate::store::expiry_update::decode_log;
@@ -43,10 +44,7 @@ impl LogUser {
         configuration: &Configuration,
     ) -> Result<Self> {
         let store = KeyValueStore::new();
-        let replay = |batch: Option<&RecordBatch>| match batch {
-            Some(batch) => merge_raft_records(batch, &store),
-            None => Ok(()),
-        };
+        let replay = |batch: Option<&_>| merge_raft_records(batch, &store);
         let target = match role {
             Role::Standalone | Role::Member => RecoveryTarget::Store(&store),
             Role::Raft => RecoveryTarget::ReplicatedLog(&replay),
@@ -59,6 +57,27 @@ impl LogUser {
             node_file.save(disk)?;
         }
         Ok(LogUser { store, log })
+    }
+
+    /// Runs `--salvage`, in Raft mode as a part of `--force-new-cluster`. Returns what it has kept.
+    pub fn salvage(disk: &ModelDisk, role: Role) -> Result<Values> {
+        let configuration = salvage_configuration();
+        if role != Role::Raft {
+            let (store, _log) = open(disk, &configuration)?;
+            return Ok(live_values(&store));
+        }
+
+        let store = KeyValueStore::new();
+        let replay = |batch: Option<&_>| merge_raft_records(batch, &store);
+        let target = RecoveryTarget::ReplicatedLog(&replay);
+        RecoveredDirectory::read(
+            Arc::new(disk.clone()),
+            FsyncSupport::Available,
+            &configuration,
+            target,
+        )?
+        .replace_with_snapshot(&store, &[])?;
+        Ok(live_values(&store))
     }
 
     /// Writes and commits `count` new keys, each in a frame of its own.
@@ -100,7 +119,9 @@ impl LogUser {
     }
 }
 
-fn merge_raft_records(batch: &RecordBatch, store: &KeyValueStore) -> Result<()> {
+fn merge_raft_records(batch: Option<&RecordBatch>, store: &KeyValueStore) -> Result<()> {
+    let Some(batch) = batch else { return Ok(()) };
+
     for record in batch.name.kind.records(&batch.records) {
         for update in decode_log(&record[RAFT_HEADER_BYTES..]) {
             store.merge_update(&update?, |_| 0);
