@@ -44,7 +44,7 @@ fn a_node_starts_read_only_on_a_full_disk_and_resumes_later() {
     let (store, log) = open(&disk, &configuration).unwrap();
     assert_eq!(live_values(&store), example.final_values());
     assert!(log.read_only_reason().unwrap().contains("cannot write at the start"));
-    snapshot::compact(&log, &store, None, &[]).expect_err("the snapshot does not fit");
+    snapshot::compact(&log, &store, None).expect_err("the snapshot does not fit");
     drop(log);
 
     // The failed attempts have done no harm.
@@ -52,7 +52,7 @@ fn a_node_starts_read_only_on_a_full_disk_and_resumes_later() {
     assert_eq!(live_values(&store), example.final_values());
 
     disk.set_faults(Faults::default());
-    snapshot::compact(&log, &store, None, &[]).unwrap();
+    snapshot::compact(&log, &store, None).unwrap();
     assert_eq!(log.read_only_reason(), None);
     assert_survives_power_losses(&disk, 20, &example.final_values());
 }

@@ -106,7 +106,7 @@ impl LogUser {
     }
 
     pub fn compact(&self) -> Result<()> {
-        snapshot::compact(&self.log, &self.store, None, &[])
+        snapshot::compact(&self.log, &self.store, None)
     }
 
     /// Begins a compaction that never writes its snapshot.

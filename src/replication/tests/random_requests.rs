@@ -286,14 +286,14 @@ impl Run {
 
         // The compactor keeps trying to end a failure. Each attempt empties the log's buffer.
         if self.is_read_only() {
-            let _ = snapshot::compact(&self.node.log, &self.node.node.store, None, &[]);
+            let _ = snapshot::compact(&self.node.log, &self.node.node.store, None);
         }
     }
 
     /// Ends the disk's faults, and does the work of the compactor.
     fn repair_disk(&mut self) {
         self.node.disk.set_faults(Faults::default());
-        snapshot::compact(&self.node.log, &self.node.node.store, None, &[]).unwrap();
+        snapshot::compact(&self.node.log, &self.node.node.store, None).unwrap();
     }
 
     fn restart(&mut self) {
