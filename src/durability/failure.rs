@@ -9,6 +9,9 @@
 //! `x = 2`, which ends the doubt, and the log resumes in a new segment.
 //!
 //! Doubt arises only in eventual mode. In Raft mode, the store holds only committed entries.
+//!
+//! A full disk can also show first when the membership is saved:
+//! see [`WriteAheadLog::handle_membership_error`].
 
 use std::collections::HashSet;
 use std::io;
@@ -30,6 +33,8 @@ pub struct DiskFailure {
     reason: String,
     /// See [`WriteAheadLog::is_disk_full`].
     is_disk_full: bool,
+    /// See [`WriteAheadLog::lacks_space_for_membership`].
+    is_about_membership: bool,
     /// The keys whose latest record has left the buffer, but may not have reached the disk.
     in_doubt: HashSet<Box<[u8]>>,
 }
@@ -40,6 +45,7 @@ impl DiskFailure {
         DiskFailure {
             reason: format!("{context}: {error}"),
             is_disk_full: is_out_of_space(error) && !log_kind.is_raft(),
+            is_about_membership: false,
             in_doubt: HashSet::new(),
         }
     }
@@ -109,12 +115,16 @@ impl WriteAheadLog {
         };
 
         let mut failure = DiskFailure::new(&format!("cannot {action} {name}"), cause, self.kind);
+        failure.mark_in_doubt(&current.last_written);
+        self.make_read_only(current, failure)
+    }
+
+    fn make_read_only(&self, current: &mut CurrentSegment, failure: DiskFailure) -> Error {
         error!(
             "{}; the node is read-only until it can write a snapshot, which it retries \
              automatically",
             failure.reason
         );
-        failure.mark_in_doubt(&current.last_written);
 
         let error = failure.to_error();
         current.segment = Err(failure);
@@ -129,6 +139,37 @@ impl WriteAheadLog {
         // The latest write itself succeeded, so its keys are no more in doubt than any others.
         current.last_written.clear(RETAINED_BUFFER_BYTES);
         self.fail(&mut current, "continue writing to", cause);
+    }
+
+    /// Makes the log read-only if eventual mode could not save its membership for lack of space.
+    /// Returns the error to report.
+    ///
+    /// A node that cannot save its membership gets no more records from its peers. So its log might
+    /// never notice the full disk, and the node would stay ready with outdated data. Other errors
+    /// leave the log alone: a process without a free file descriptor can still write to it.
+    pub(crate) fn handle_membership_error(&self, error: Error) -> Error {
+        let Error::Io(cause) = &error else { return error };
+        if !is_out_of_space(cause) {
+            return error;
+        }
+
+        // The segment may still work. Put its records on disk, so that none of them is in doubt.
+        let fsync_guard = lock(&self.fsync_lock);
+        let mut current = lock(&self.current);
+        if let Err(log_error) = self.trim_and_fsync(&fsync_guard, &mut current) {
+            return log_error;
+        }
+        current.last_written.clear(RETAINED_BUFFER_BYTES);
+
+        let context = "cannot save the cluster's state in the data directory";
+        let mut failure = DiskFailure::new(context, cause, self.kind);
+        failure.is_about_membership = true;
+        self.make_read_only(&mut current, failure)
+    }
+
+    /// Returns whether [`Self::handle_membership_error`] has made the log read-only.
+    pub(super) fn lacks_space_for_membership(&self) -> bool {
+        self.with_failure(|failure| failure.is_about_membership).unwrap_or(false)
     }
 
     /// Empties the buffer of a read-only log before a snapshot is taken, and returns the position

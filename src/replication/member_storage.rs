@@ -99,7 +99,7 @@ impl MembershipSaver {
         self.membership.is_some()
     }
 
-    /// Saves whatever has changed since the last call.
+    /// Saves whatever has changed since the last call. A full disk makes the log read-only.
     pub(super) fn save(&self) -> Result<()> {
         let Some(storage) = &self.membership else { return Ok(()) };
 
@@ -138,6 +138,7 @@ pub(crate) fn membership_storage(durability: &Arc<Durability>) -> MembershipStor
     let durability = Arc::clone(durability);
     let save = Box::new(move |membership: &SavedMembership| {
         save_membership(&durability, &file_on_disk, membership)
+            .map_err(|error| durability.log.handle_membership_error(error))
     });
 
     MembershipStorage { last_saved, max_timestamp, save }
@@ -161,7 +162,11 @@ impl SeedsStorage {
     pub(crate) fn open(durability: &Arc<Durability>) -> Self {
         let on_disk = durability.load_seeds_file();
         let durability = Arc::clone(durability);
-        SeedsStorage::new(on_disk, Box::new(move |file| Ok(durability.save_seeds_file(file)?)))
+        let write_file = Box::new(move |file: &SeedsFile| {
+            let saved = durability.save_seeds_file(file);
+            saved.map_err(|error| durability.log.handle_membership_error(error.into()))
+        });
+        SeedsStorage::new(on_disk, write_file)
     }
 
     pub(super) fn last_saved(&self) -> SeedsFile {
@@ -169,7 +174,7 @@ impl SeedsStorage {
     }
 
     /// Saves `file` if it differs from the one on disk.
-    fn save(&self, file: SeedsFile) -> Result<()> {
+    pub(super) fn save(&self, file: SeedsFile) -> Result<()> {
         let mut last_saved = lock(&self.last_saved);
         if *last_saved != file {
             (self.write_file)(&file)?;

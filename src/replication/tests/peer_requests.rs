@@ -19,17 +19,17 @@ use crate::store::expiry_update::{VALUE_BYTES_MIN, log_record};
 use crate::store::record::{Entry, Record};
 use crate::store::version::Version;
 
-const POLL: PeerRequest = PeerRequest::Stable { has_tombstones: true, gc_horizon: 0 };
+pub(super) const POLL: PeerRequest = PeerRequest::Stable { has_tombstones: true, gc_horizon: 0 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Returns a record that the peer has written at the given wall-clock time.
-fn record<'a>(key: &'a str, value: Option<&'a [u8]>, wall_ms: u64) -> Record<'a> {
+pub(super) fn record<'a>(key: &'a str, value: Option<&'a [u8]>, wall_ms: u64) -> Record<'a> {
     let version = Version { time: timestamp_from_millis(wall_ms), origin: PEER };
     Record { version, key: key.as_bytes(), value, expiry_ms: None }
 }
 
-fn batch(records: &[Record]) -> PeerRequest {
+pub(super) fn batch(records: &[Record]) -> PeerRequest {
     let mut bytes = Vec::new();
     for record in records {
         record.encode(&mut bytes);

@@ -68,7 +68,7 @@ fn a_stop_that_cannot_start_a_thread_still_fsyncs() {
     connection.set("k", "v");
 
     user.limit_threads(&server, 1);
-    connection.send("SHUTDOWN\n");
+    connection.send("*1\r\n$8\r\nSHUTDOWN\r\n");
     assert_eq!(server.exit_code(), Some(0), "{}", server.log());
 
     // The saved length counts only the bytes that were fsynced.

@@ -1,0 +1,136 @@
+//! A disk on which the membership does not fit, although the log has not failed yet.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use super::durable_node::{DurableNode, PEER};
+use super::peer_requests::{POLL, batch, record};
+use super::{START_MS, durable_hello_from};
+use crate::base::error::Code;
+use crate::config::FsyncPolicy;
+use crate::durability::Durability;
+use crate::durability::reserve::RESERVE_FILE;
+use crate::durability::snapshot::compact;
+use crate::durability::tests::configuration;
+use crate::durability::tests::disk_model::{Faults, ModelDisk};
+use crate::replication::member_storage::membership_storage;
+use crate::replication::{SavedMembership, SeedsFile, SeedsStorage};
+use crate::store::KeyValueStore;
+
+fn no_space() -> Faults {
+    Faults { free_bytes: Some(0), ..Faults::default() }
+}
+
+fn join(node: &DurableNode) {
+    node.replication.receive_hello(&durable_hello_from(PEER + 1));
+}
+
+fn forget(node: &DurableNode) {
+    let result = node.replication.manager.forget(&format!("{:016x}", PEER + 1));
+    assert_eq!(result.expect_err("the ban is not saved").refusal().code, Code::OutcomeUnknown);
+}
+
+#[test]
+fn a_change_of_members_that_does_not_fit_has_the_effect_of_a_full_log() {
+    for change_members in [join, forget] {
+        let node = DurableNode::new(FsyncPolicy::Everysec);
+        drop(node.connect_peer());
+        node.serve_client("SET kept v").unwrap();
+        let old_node_file = node.disk.contents("node");
+
+        node.disk.set_faults(no_space());
+        change_members(&node);
+
+        let reasons = format!("{:?}", node.node.reasons_not_ready(&[]));
+        assert!(reasons.contains("in the data directory"), "{reasons}");
+        node.serve_client("SET new v").expect_err("the node is read-only");
+        node.serve_client("GET kept").expect("the key is not in doubt");
+        assert!(node.is_on_disk("kept"));
+
+        let delete = batch(&[record("deleted", None, START_MS)]);
+        let _ = node.serve_peer(&mut node.connect_peer(), delete);
+        assert!(node.node.store.version(b"deleted").is_some(), "the delete has not arrived");
+
+        node.disk.set_faults(Faults::default());
+        compact(&node.log, &node.node.store, None).unwrap();
+        node.replication.tick_after(1_000);
+        node.serve_client("SET new v").expect("the node has recovered");
+        assert_ne!(node.disk.contents("node"), old_node_file);
+    }
+}
+
+/// A peer takes only this code for a full disk. Any other refusal can make the peer unready.
+#[test]
+fn the_poll_that_finds_the_disk_full_is_refused_like_later_ones() {
+    let node = DurableNode::new(FsyncPolicy::Everysec);
+    let mut session = node.connect_peer();
+
+    // This gives the next poll something to save.
+    node.replication.manager.bootstrap.set_needed(false);
+    node.disk.set_faults(no_space());
+
+    let first = node.serve_peer(&mut session, POLL).expect_err("the disk is full").refusal();
+    let second = node.serve_peer(&mut session, POLL).expect_err("the disk is full").refusal();
+    assert_eq!(first.code, Code::ClusterDown);
+    assert_eq!(first, second);
+}
+
+#[test]
+fn a_lack_of_space_or_quota_in_any_operation_of_a_save_makes_the_log_read_only() {
+    for kind in [ErrorKind::StorageFull, ErrorKind::QuotaExceeded] {
+        for durability in fail_each_operation_of_save(|| kind.into()) {
+            assert!(durability.log.is_disk_full(), "{kind}");
+        }
+    }
+}
+
+#[test]
+fn a_lack_of_descriptors_in_a_save_leaves_the_log_writable() {
+    const EMFILE: i32 = 24;
+
+    for durability in fail_each_operation_of_save(|| io::Error::from_raw_os_error(EMFILE)) {
+        assert_eq!(durability.log.read_only_reason(), None);
+    }
+}
+
+/// Saves the files `seeds`, `segments` and `node`, and makes each operation fail in turn. Returns
+/// the directory of each attempt.
+fn fail_each_operation_of_save(make_error: impl Fn() -> io::Error) -> Vec<Arc<Durability>> {
+    let configuration = configuration(FsyncPolicy::Always);
+    let seeds_file = SeedsFile { has_unanswered_seed: true, ..SeedsFile::default() };
+    let mut membership =
+        SavedMembership { stable_watermark: u64::MAX, ..SavedMembership::default() };
+    membership.list.bans.push(PEER);
+
+    let mut attempts = Vec::new();
+    loop {
+        let disk = ModelDisk::default();
+        let durability =
+            Arc::new(Durability::on_model_disk(&disk, &configuration, &KeyValueStore::new()));
+        disk.fail_once_after(attempts.len() as u64, make_error());
+
+        let _ = SeedsStorage::open(&durability).save(seeds_file.clone());
+        let _ = (membership_storage(&durability).save)(&membership);
+        if disk.has_pending_failure() {
+            assert!(!attempts.is_empty(), "nothing was saved");
+            return attempts;
+        }
+        attempts.push(durability);
+    }
+}
+
+#[test]
+fn the_snapshot_that_ends_the_failure_leaves_the_freed_space_to_the_membership() {
+    let node = DurableNode::new(FsyncPolicy::Everysec);
+    let reserves_space_after_snapshot = || {
+        compact(&node.log, &node.node.store, None).unwrap();
+        node.disk.all_contents().contains_key(RESERVE_FILE)
+    };
+    compact(&node.log, &node.node.store, None).unwrap();
+
+    node.disk.fail_once_after(0, ErrorKind::StorageFull);
+    join(&node);
+
+    assert!(!reserves_space_after_snapshot());
+    assert!(reserves_space_after_snapshot());
+}
