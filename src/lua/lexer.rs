@@ -2,6 +2,10 @@
 //!
 //! `return x..'!' -- done` becomes the symbols `return`, `x` and `..`, and the constant `'!'`. The
 //! lexer works on bytes, because a string literal need not be valid UTF-8.
+//!
+//! A script should store the same bytes whichever editor has saved it. So, as in Lua, each of the
+//! [`LINE_BREAKS`] ends a comment, and stands for one LF in a long string or after a backslash. The
+//! source itself is never rewritten, because clients compute its SHA-1 from the original bytes.
 
 use super::values::{Value, parse_number};
 use crate::base::error::{Error, Result};
@@ -16,6 +20,9 @@ pub(super) enum Token<'s> {
 
 /// The operators that are longer than one byte. The first match wins, so `...` precedes `..`.
 const LONG_OPERATORS: [&[u8]; 6] = [b"...", b"..", b"==", b"~=", b"<=", b">="];
+
+/// The ways in which a line can end. The first match wins, so the pairs come first.
+const LINE_BREAKS: [&[u8]; 4] = [b"\r\n", b"\n\r", b"\n", b"\r"];
 
 /// The maximum number of digits in a decimal escape such as `\255`.
 const ESCAPE_DIGITS_MAX: usize = 3;
@@ -57,7 +64,7 @@ impl<'s> Lexer<'s> {
 
             // `--[[ … ]]` may span several lines. Any other comment ends with its line.
             if self.lex_long_string()?.is_none() {
-                self.consume(count_leading(self.rest, |&byte| byte != b'\n'));
+                self.consume(count_leading(self.rest, |byte| !matches!(byte, b'\n' | b'\r')));
             }
         }
     }
@@ -65,9 +72,9 @@ impl<'s> Lexer<'s> {
     /// Consumes one token. The input must not be empty.
     fn lex_token(&mut self) -> Result<Token<'s>> {
         if let Some(string) = self.lex_long_string()? {
-            // Lua ignores a newline directly after the opening bracket.
-            let string = string.strip_prefix(b"\n").unwrap_or(string);
-            return Ok(Token::Constant(Value::from(string)));
+            // Lua ignores a line break directly after the opening bracket.
+            let string = strip_line_break(string).unwrap_or(string);
+            return Ok(Token::Constant(Value::from(&normalize_line_breaks(string))));
         }
 
         match self.rest {
@@ -106,6 +113,7 @@ impl<'s> Lexer<'s> {
 
         while let Some(&byte) = self.rest.split_off_first() {
             match byte {
+                // Lua rejects a raw CR too, but scripts for this server may rely on keeping it.
                 b'\n' => break,
                 b'\\' if !self.rest.is_empty() => string.push(self.lex_escape()?),
                 _ if byte == quote => return Ok(Token::Constant(Value::from(&string))),
@@ -117,6 +125,11 @@ impl<'s> Lexer<'s> {
 
     /// Consumes what follows a backslash, and returns the byte that it stands for.
     fn lex_escape(&mut self) -> Result<u8> {
+        if let Some(next_line) = strip_line_break(self.rest) {
+            self.rest = next_line;
+            return Ok(b'\n');
+        }
+
         let next_bytes = self.rest.iter().take(ESCAPE_DIGITS_MAX);
         let digit_count = next_bytes.take_while(|byte| byte.is_ascii_digit()).count();
         if digit_count > 0 {
@@ -168,6 +181,27 @@ impl<'s> Lexer<'s> {
         let symbol = std::str::from_utf8(bytes).map_err(|_| syntax_error(bytes))?;
         Ok(Token::Symbol(symbol))
     }
+}
+
+/// If `text` begins with a line break, returns what follows that line break.
+fn strip_line_break(text: &[u8]) -> Option<&[u8]> {
+    LINE_BREAKS.into_iter().find_map(|line_break| text.strip_prefix(line_break))
+}
+
+/// Returns a copy of `text` in which each line break is one LF.
+fn normalize_line_breaks(mut text: &[u8]) -> Vec<u8> {
+    let mut normalized = Vec::with_capacity(text.len());
+
+    while let Some((&byte, after_byte)) = text.split_first() {
+        if let Some(next_line) = strip_line_break(text) {
+            normalized.push(b'\n');
+            text = next_line;
+        } else {
+            normalized.push(byte);
+            text = after_byte;
+        }
+    }
+    normalized
 }
 
 /// Counts the bytes before the first one that does not satisfy the predicate.

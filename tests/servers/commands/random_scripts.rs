@@ -1,7 +1,8 @@
 //! Generates random Lua scripts from a small grammar, for the comparison with Redis.
 //!
-//! In the templates, `E` stands for a random expression. No template leaves a hole in a list,
-//! because the length of such a list depends on how Lua happens to store it.
+//! In the templates, `E` stands for a random expression, and an LF for a random line break. No
+//! template leaves a hole in a list, because the length of such a list depends on how Lua happens
+//! to store it.
 
 use kvstore::random::Random;
 
@@ -18,11 +19,15 @@ const PROLOGUE: &str = "local a, b, t = ARGV[1], 2, { 4, '5', 6, x = 'y' }
 /// Returns one more expression, and the variables that the statements may have changed.
 const EPILOGUE: &str = "return { show(E), show(a), show(b), show(t), show(t.x) }";
 
+/// The ways in which a line of Lua can end.
+pub const LINE_BREAKS: [&str; 4] = ["\n", "\r\n", "\r", "\n\r"];
+
 /// Expressions that contain no others.
 #[rustfmt::skip]
-const LEAVES: [&str; 20] = [
+const LEAVES: [&str; 23] = [
     "1", "-2", "2.5", "1e15", "0x10", "'7'", "' 3 '", "'text'", "''", "nil", "true",
     "false", "a", "b", "t", "t.x", "t[2]", "KEYS[1]", "ARGV[2]", "redis.call('GET', KEYS[1])",
+    "([[\n\nx\n]])", "([=[x\n\n\ny]=])", "'x\\\ny'",
 ];
 
 #[rustfmt::skip]
@@ -38,7 +43,7 @@ const EXPRESSIONS: [&str; 45] = [
 ];
 
 #[rustfmt::skip]
-const STATEMENTS: [&str; 26] = [
+const STATEMENTS: [&str; 28] = [
     "a = E", "b = E", "a, b = b, E", "t[#t + 1] = E", "t.x = E", "t[not (E)] = E", "local a = E",
     "f(E, E)", "table.insert(t, (E))", "table.insert(t, 1, E or 0)", "b = table.remove(t)",
     "b = table.remove(t, 1)", "t[#t] = nil", "t = { E or 1, ['x'] = E, E or 2; }",
@@ -48,6 +53,7 @@ const STATEMENTS: [&str; 26] = [
     "b = 0 for _ in pairs(t) do b = b + 1 end", "f = function(x) return E, x end",
     "do local b = E a = b end", "a = { f(E) }", "while b do b = nil a = E end",
     "redis.pcall('SET', KEYS[1], E)", "a, t.x, b = E, E", "t.x, t[a == b], t.x = f(E, E)",
+    "-- a = 0\nb = E", "--[[\na = 0\n]] b = E",
 ];
 
 /// Returns a script with up to three random statements. It expects one key and two arguments.
@@ -59,15 +65,21 @@ pub fn generate_script(random: &mut Random) -> String {
     for _ in 0..random.below(4) {
         let statement = pick(random, &STATEMENTS);
         script += &expand(statement, STATEMENT_DEPTH, random);
-        script += "\n";
+        script += pick(random, &LINE_BREAKS);
     }
     script + &expand(EPILOGUE, RESULT_DEPTH, random)
 }
 
-/// Replaces each `E` in `template` with an expression that nests at most `depth` levels deep.
+/// Replaces each `E` in `template` with an expression that nests at most `depth` levels deep, and
+/// each LF with one of the [`LINE_BREAKS`].
 fn expand(template: &str, depth: u64, random: &mut Random) -> String {
     let mut text = String::new();
     for character in template.chars() {
+        if character == '\n' {
+            text += pick(random, &LINE_BREAKS);
+            continue;
+        }
+
         // `E` also occurs inside names such as `KEYS`.
         let is_inside_name = text.ends_with(|previous: char| previous.is_ascii_uppercase());
         if character != 'E' || is_inside_name {

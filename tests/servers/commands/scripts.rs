@@ -4,7 +4,7 @@
 use kvstore::client::encode_request;
 use kvstore::random::Random;
 
-use super::random_scripts::generate_script;
+use super::random_scripts::{LINE_BREAKS, generate_script};
 use crate::common::{
     FAST_ELECTIONS, Node, PASSWORD, RaftCluster, RawConnection, Redis, Server, WAIT_TIMEOUT,
     assert_like, have_redis, in_threads, pick, require, seed_or, start_and_connect, wait_until,
@@ -244,6 +244,43 @@ fn a_comment_is_not_executed() {
     ] {
         assert_like(eval(&mut connection, script, &[]), reply);
     }
+}
+
+/// A script must store the same bytes whichever editor has saved it.
+#[test]
+fn every_kind_of_line_break_counts_as_one_lf() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    for (script, reply) in [
+        ("return [[\n\na\n\nb\n]]", r"'\na\n\nb\n'"),
+        ("return 'a\\\nb'", r"'a\nb'"),
+        ("-- a comment\nreturn 1", ":1"),
+    ] {
+        for line_break in LINE_BREAKS {
+            let script = script.replace('\n', line_break);
+            assert_eq!(eval(&mut connection, &script, &[]), reply, "{script:?}");
+        }
+    }
+}
+
+/// Redis rejects the raw CR, but scripts that were written for this server may rely on it.
+#[test]
+fn a_cr_inside_quotes_is_kept() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    let reply = eval(&mut connection, "return 'raw\r, escaped\\r\\n'", &[]);
+
+    assert_eq!(reply, r"'raw\r, escaped\r\n'");
+}
+
+/// A library computes the hash for `EVALSHA` itself, from the bytes that it has sent.
+#[test]
+fn a_script_is_hashed_with_its_original_line_breaks() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    let hash = connection.call(&[b"SCRIPT", b"LOAD", b"return [[a\r\nb]]\r\n"]);
+
+    assert_eq!(hash, "'2e7b1a067bd1f245de198055e38b4d77624c66f7'");
 }
 
 #[test]
