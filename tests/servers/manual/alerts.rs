@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::common::{Node, code_blocks, have, http, repository, require, run};
 
@@ -52,8 +52,40 @@ fn alerts_and_the_dashboard_use_only_existing_metrics() {
     assert_eq!(unknown, Vec::<&str>::new());
 }
 
-/// Returns the page's alerts, followed by a recording rule for each query of the dashboard.
-fn alerts_and_dashboard_as_rules() -> String {
+/// The same Prometheus may scrape other programs, and most of them have `process_` metrics too.
+#[test]
+fn the_dashboard_plots_the_process_of_a_node_and_no_other() {
+    const NODE: &str = r#"{job="shop", instance="a"}"#;
+    const OTHER_PROGRAM: &str = r#"{job="prometheus", instance="a"}"#;
+
+    require!(have("promtool", "prometheus"));
+    let mut queries = dashboard_queries();
+    queries.retain(|query| query.contains("process_"));
+    assert!(!queries.is_empty(), "the dashboard has no metric of a process");
+
+    let mut tests = Vec::new();
+    for query in queries {
+        // With the value 0, the node is not ready, which must not hide it.
+        let mut series = Vec::new();
+        for name in metric_names(&query) {
+            series.push(json!({"series": format!("{name}{NODE}"), "values": "0"}));
+            if name.starts_with("process_") {
+                series.push(json!({"series": format!("{name}{OTHER_PROGRAM}"), "values": "0"}));
+            }
+        }
+
+        let plotted = format!("count by (job, instance) ({query})");
+        let check = json!({"expr": plotted, "exp_samples": [{"labels": NODE, "value": 1}]});
+        tests.push(json!({"interval": "1m", "input_series": series, "promql_expr_test": [check]}));
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("tests.json");
+    fs::write(&path, json!({"tests": tests}).to_string()).unwrap();
+    run(Command::new("promtool").args(["test", "rules"]).arg(path), "").success();
+}
+
+fn dashboard_queries() -> Vec<String> {
     let dashboard =
         fs::read_to_string(repository().join("src/book/assets/dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
@@ -61,12 +93,16 @@ fn alerts_and_dashboard_as_rules() -> String {
     let mut queries = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
-            queries.push(target["expr"].as_str().unwrap());
+            queries.push(target["expr"].as_str().unwrap().to_string());
         }
     }
+    queries
+}
 
+/// Returns the page's alerts, followed by a recording rule for each query of the dashboard.
+fn alerts_and_dashboard_as_rules() -> String {
     let mut rules = code_blocks("src/book/manual/metrics.md", "yaml").remove(0);
-    for (number, query) in queries.iter().enumerate() {
+    for (number, query) in dashboard_queries().iter().enumerate() {
         rules += &format!("      - {{record: 'panel:{number}', expr: '{query}'}}\n");
     }
     rules
