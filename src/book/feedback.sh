@@ -20,6 +20,17 @@ compile_copy() {
     rustc "${options[@]}" "$@"
 }
 
+# require_working_compiler FOLDER: exits with 2 unless rustc can build a correct program in FOLDER.
+# If it cannot, the learner is not to blame for a copy that has failed to compile.
+require_working_compiler() {
+    # Like the stores, this program has a let chain, which an old compiler rejects.
+    local probe='fn main() { if let Some(_) = Some(1) && true {} }'
+    if ! rustc --edition 2024 -o "$1/probe" - <<<"$probe" 2>/dev/null; then
+        echo "The check needs Rust 1.89 or later, a C linker, and room on the disk." >&2
+        exit 2
+    fi
+}
+
 # run_test PROGRAM FILTER…: runs a test of a compiled copy, and prints the end of its output.
 run_test() {
     local output code=0

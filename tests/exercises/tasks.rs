@@ -228,6 +228,25 @@ fn ctrl_c_during_any_compilation_gives_no_verdict_and_no_advice() {
 }
 
 #[test]
+fn only_a_compiler_that_works_can_fail_the_learner() {
+    let learner = Learner::new();
+    learner.write("my_tasks/3/first.rs", "half an idea");
+    learner.write("my_raft/raft.rs", "half an idea");
+    let old_compiler = learner.fake_compiler("exit 1");
+    let advice = format!("The check needs Rust {} or later…", env!("CARGO_PKG_RUST_VERSION"));
+
+    for script in ["task.sh", "write_raft.sh"] {
+        let mut command = Command::new("bash");
+        command.arg(learner.path("src/book").join(script)).arg("3");
+
+        run(&mut command, "").expect(1, "…When you are stuck…", "error…");
+        run(command.env("PATH", &old_compiler), "").expect(2, "…", &advice);
+    }
+
+    assert_eq!(learner.count_files("target"), 0);
+}
+
+#[test]
 fn an_old_folder_is_checked_by_its_own_simulation_and_is_told_so() {
     let learner = Learner::new();
     learner.write("my_tasks/8/third.rs", "mod simulation;");

@@ -220,6 +220,14 @@ fn the_copy_is_made_in_this_checkout_whatever_cdpath_says() {
 }
 
 #[test]
+fn a_stage_that_cannot_be_built_gives_no_verdict() {
+    let learner = Learner::start();
+    fs::write(learner.checkout.path().join("target"), "a file in the way").unwrap();
+
+    learner.run("1").expect(2, "", "…Cannot write to target/.\n");
+}
+
+#[test]
 fn wrong_commands_are_explained() {
     let learner = Learner::new();
 
