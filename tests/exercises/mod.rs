@@ -371,6 +371,7 @@ fn judge_explains_failures_and_usage_errors() {
     let report = judge.run(&["echo", &last_words]).stdout;
     assert!(report.starts_with("1. Lines: not yet"), "{report}");
     assert!(report.contains(&last_words), "{report}");
+    assert!(report.contains("has exited, and nothing listens on 127.0.0.1:"), "{report}");
     assert!(report.contains("In the real store: src/server/mod.rs\n"), "{report}");
 
     // Another run deletes the files of old runs, but not those of this one.
@@ -397,6 +398,18 @@ fn judge_explains_failures_and_usage_errors() {
         assert_eq!(output.code, Some(2), "{output:?}");
         assert!(output.stderr.starts_with(&format!("there is no step {step}:")), "{output:?}");
     }
+}
+
+/// Such a store may print nothing, so the report would otherwise have no event to show.
+#[test]
+#[ignore = "takes half a minute"]
+fn judge_says_that_a_running_store_has_not_opened_its_port() {
+    let compiler = Compiler::with_opt_level(0);
+    let judge = Judge::compile(&compiler);
+
+    let output = judge.run(&["1", "sh", "-c", "exec sleep 600"]);
+
+    output.expect(1, "…is running, but has not opened 127.0.0.1:… within 30 s\n…", "");
 }
 
 #[test]

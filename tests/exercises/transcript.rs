@@ -48,7 +48,7 @@ pub enum EventKind {
     PeerMessage(PeerMessage),
     /// A fault that the judge injected, or a repair such as a restart.
     Action(String),
-    /// Why the node is not running, such as a line that it printed.
+    /// Why the node is not serving, such as a line that it printed.
     Note(String),
 }
 
