@@ -4,15 +4,16 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
 use super::NodeServer;
 use crate::base::error::Error;
-use crate::base::locks::{lock, poll};
+use crate::base::locks::poll;
 use crate::base::metrics;
+use crate::base::test_logger::on_warning;
 use crate::client::{Client, Response};
 use crate::config::{Configuration, FsyncPolicy};
 use crate::node::expiry::tests::{key_with_late_removal, postpone_removal};
@@ -253,35 +254,17 @@ fn a_failed_start_closes_the_port() {
     assert!(TcpStream::connect(address).is_err());
 }
 
-/// Collects the warnings of all tests in this process.
-struct WarningCollector(Mutex<Vec<String>>);
-
-impl log::Log for WarningCollector {
-    fn enabled(&self, metadata: &log::Metadata) -> bool {
-        metadata.level() == log::Level::Warn
-    }
-
-    fn log(&self, record: &log::Record) {
-        if self.enabled(record.metadata()) {
-            lock(&self.0).push(record.args().to_string());
-        }
-    }
-
-    fn flush(&self) {}
-}
-
 #[test]
 fn only_node_new_warns_about_ignored_settings() {
-    static WARNINGS: WarningCollector = WarningCollector(Mutex::new(Vec::new()));
-    log::set_logger(&WARNINGS).unwrap();
-    log::set_max_level(log::LevelFilter::Warn);
+    let (sender, logged) = mpsc::channel();
+    on_warning(move |warning| sender.send(warning).unwrap());
     let directory = TempDir::new().unwrap();
 
     Node::new(in_memory());
     Node::placeholder(in_raft_mode(&directory));
     Node::new(in_raft_mode(&directory));
 
-    let mut warnings = lock(&WARNINGS.0).clone();
+    let mut warnings: Vec<String> = logged.try_iter().collect();
     warnings.retain(|warning| warning.contains("call Node::open"));
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].contains("ignores data_dir"));
