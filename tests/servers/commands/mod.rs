@@ -3,6 +3,7 @@
 //! - Commands get the same replies as in Redis, whatever their arguments: `compared_with_redis.rs`.
 //! - A command with several keys is atomic on its node, even in a crash: `atomicity.rs`.
 //! - Commands such as `INCR` are refused where they would be unsafe: `read_modify_write.rs`.
+//! - The node's log warns about such refusals: `refusal_warnings.rs`.
 //! - An expired key is gone from every node, and never comes back: `expiry.rs`.
 //! - No command reaches the keys of another database: `databases.rs`.
 //! - `RENAME` moves a value and its expiry time atomically: `rename.rs`.
@@ -19,6 +20,7 @@ mod databases;
 mod expiry;
 mod random_scripts;
 mod read_modify_write;
+mod refusal_warnings;
 mod rename;
 mod script_limits;
 mod scripts;

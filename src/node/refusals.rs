@@ -1,0 +1,71 @@
+//! Refusing the requests that need `--raft` in eventual mode, and warning the operator about them.
+//!
+//! A client sends `WATCH n`, reads `n`, and stores the next number in a transaction. A node with
+//! peers refuses the `WATCH`, but some libraries only return `false`, which the program may never
+//! check. As in Redis, the transaction then commits unguarded. Every increment is acknowledged,
+//! although concurrent ones overwrite each other.
+//!
+//! The node cannot tell that program from one which falls back to a plain transaction on purpose.
+//! So it lets the transaction commit, and reports the refusal in its log, where no library can hide
+//! it.
+//!
+//! # Invariants
+//!
+//! - In each run, a node warns once for each kind of [`ClientRequest`], so a client cannot flood
+//!   the log.
+//! - A warning names no key, because a key can be a secret, such as the id of a login session.
+//! - The caller has no shard locked. An error can name a peer, and the member list must not be
+//!   locked after a shard. Also, the logger of a program that embeds the node may block.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use log::warn;
+
+use super::Node;
+use super::transaction::ClientRequest;
+use crate::base::error::Error;
+
+impl Node {
+    /// Returns the error for a request that would watch a key, and warns if it is the first refusal
+    /// of its kind.
+    #[cold]
+    pub(crate) fn refuse_watch(&self, kind: ClientRequest) -> Error {
+        self.refusal_warnings.warn_once(kind);
+        kind.watch_error(&self.peers())
+    }
+
+    /// Like [`Self::refuse_watch`], for writes that depend on old values.
+    #[cold]
+    pub(crate) fn refuse_writes(&self, kind: ClientRequest) -> Error {
+        self.refusal_warnings.warn_once(kind);
+        kind.write_error(&self.peers())
+    }
+}
+
+/// Remembers the kinds of request about which a node has warned.
+#[derive(Default)]
+pub(super) struct RefusalWarnings {
+    transaction: AtomicBool,
+    script: AtomicBool,
+    command: AtomicBool,
+}
+
+impl RefusalWarnings {
+    fn warn_once(&self, kind: ClientRequest) {
+        let (has_warned, request) = match kind {
+            ClientRequest::Transaction => (&self.transaction, "a WATCH or a transaction"),
+            ClientRequest::Script => (&self.script, "a Lua script"),
+            ClientRequest::Command => (&self.command, "a command or a conditional write"),
+        };
+        if has_warned.swap(true, Ordering::Relaxed) {
+            return;
+        }
+
+        warn!(
+            "refused {request} that depends on a key's old value, which needs --raft on a node \
+             that has peers. A client that ignores the error can lose updates, and some libraries \
+             hide it. Export the data and run all nodes with --raft, or remove peers that are gone \
+             with PEER FORGET. Further refusals of this kind are not logged"
+        );
+    }
+}
