@@ -46,7 +46,9 @@ fn add_reads<'h>(
             graph.add(last_writer, reader.token, Reason::WriteRead(key));
         }
 
-        // A transaction that reads a key and then appends to it is its own next writer.
+        // A reader that also appends to the key should be the next writer, and needs no edge to
+        // itself. If another transaction wrote in between, that is a lost update, and the edge
+        // closes a cycle.
         if let Some(&next_writer) = unseen.first()
             && next_writer != reader.token
         {

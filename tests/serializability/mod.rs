@@ -58,7 +58,7 @@ use crate::linearizability::{Outcome, Time};
 /// The unique number of a transaction, which is also what it appends.
 pub type Token = u64;
 
-/// Some keys, each with its list. A missing key has an empty list.
+/// Some keys, each with its list. A key that is missing from the store has an empty list.
 pub type Lists = BTreeMap<String, Vec<Token>>;
 
 /// The explanation of why a history is not strictly serializable.

@@ -37,6 +37,16 @@ fn write_skew_is_a_cycle() {
     assert_cycle(&["0..9 bob= +ann", "0..9 ann= +bob"], "ann=1 bob=2", &cycle);
 }
 
+/// Both transactions have read the empty list, so the write of T2 ignores that of T1.
+#[test]
+fn a_lost_update_is_a_cycle() {
+    let cycle = [
+        "T1 comes before T2, because T2 appended to a after T1",
+        "T2 comes before T1, because T2 read a without the token of T1",
+    ];
+    assert_cycle(&["0..9 a= +a", "0..9 a= +a"], "a=1,2", &cycle);
+}
+
 #[test]
 fn reading_half_of_a_transaction_is_a_cycle() {
     let cycle = [
