@@ -36,8 +36,8 @@
 //! ## What is left out
 //!
 //! There is no shared limit on incomplete requests. Each authenticated connection may buffer a
-//! request of 512 MiB for up to 10 minutes. A client that is trusted to do that could also store as
-//! much data.
+//! request of 512 MiB for up to 10 minutes. `--max-memory` does not limit these buffers, so a
+//! client that has the password can make the node run out of memory.
 //!
 //! A server without a password trusts every client that can connect. That is why it only listens on
 //! loopback by default.

@@ -5,7 +5,7 @@
 //! `SET` gets its `OK`, although those keys are gone. Likewise, an export misses keys if a load
 //! balancer moves it to a node for which the cursor of its scan means something else.
 //!
-//! Each process reports a random *run id* in `INFO`. The tools read it:
+//! Each process reports its own *run id* in `INFO`. The tools read it:
 //!
 //! - on every new connection, because the client may go from process A to B and back to A;
 //! - at the end, because a proxy can switch servers and keep the client's connection open.
