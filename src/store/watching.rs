@@ -21,8 +21,8 @@
 //! A transaction stores only the final state of each key. So if it creates a key and deletes it
 //! again, nothing is counted. No other request can have read such a value.
 //!
-//! `EXEC` asks its trackers first, and compares the versions later. It misses a value that comes
-//! and goes in between, but its client has sent the whole transaction by then.
+//! In Raft mode, `EXEC` asks its trackers before the leader compares the versions. It misses a
+//! value that comes and goes in between, but its client has sent the whole transaction by then.
 
 use std::collections::BTreeMap;
 use std::fmt;
