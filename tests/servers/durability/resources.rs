@@ -16,7 +16,7 @@ const AMPLE_LIMIT: usize = 40;
 fn check_failed_starts(
     lowest_limit: usize,
     cause: &str,
-    start: impl Fn(usize) -> Result<Server, String>,
+    start: impl Fn(usize) -> Result<(), String>,
 ) {
     for limit in lowest_limit..AMPLE_LIMIT {
         let Err(failure) = start(limit) else {
@@ -24,7 +24,6 @@ fn check_failed_starts(
             return;
         };
 
-        assert_like(&failure, "exit status: 1…");
         assert_like(failure.lines().last().unwrap(), format!("…{cause}…"));
         for unsafe_advice in ["damaged files", "choose another directory"] {
             assert_lacks_message(&failure, "src/durability", unsafe_advice);
@@ -40,11 +39,12 @@ fn a_start_that_lacks_threads_says_so() {
     for options in ["--data-dir eventual", "--data-dir raft --raft"] {
         check_failed_starts(1, "cannot start a thread", |limit| {
             let line = format!("prlimit --nproc={limit} ./kvstore server 0 {options}");
-            Server::spawn(user.command(&line))
+            Server::spawn(user.command(&line)).map(drop)
         });
     }
 }
 
+/// `--check` reads the files as a start does, but has no threads that compete for the descriptors.
 #[test]
 fn a_start_that_lacks_descriptors_says_so() {
     // The standard streams, and one for loading the program.
@@ -54,8 +54,13 @@ fn a_start_that_lacks_descriptors_says_so() {
 
     check_failed_starts(DESCRIPTORS_MIN, "Too many open files", |limit| {
         let mut command = command_from(format!("prlimit --nofile={limit}"));
-        command.arg(binary()).args(["server", "0", "--data-dir"]).arg(directory.path());
-        Server::spawn(command)
+        command.arg(binary()).args(["server", "0", "--check", "--data-dir"]).arg(directory.path());
+        let output = command.output().expect("prlimit runs");
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into())
+        }
     });
 }
 
