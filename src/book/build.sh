@@ -16,6 +16,9 @@
 set -euo pipefail
 CDPATH='' cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
+# `cargo install` puts mdBook here, but the directory may not be in PATH until the next login.
+PATH=$PATH:${HOME-}/.cargo/bin
+
 repository=$PWD
 book=target/book
 pages=$book/pages
