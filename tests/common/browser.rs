@@ -249,6 +249,22 @@ impl Browser {
         self.wait_until(&format!("byId('value').value === '{value}'"));
     }
 
+    /// A screen reader announces text that is written into a live region, even if it is the same.
+    #[track_caller]
+    pub fn assert_redrawing_announces_nothing(&self) {
+        let rewritten = self.run(
+            "render();
+             const observer = new MutationObserver(() => {});
+             const regions = document.querySelectorAll('[aria-live], [role=status], [role=alert]');
+             for (const region of regions) {
+               observer.observe(region, { childList: true, characterData: true, subtree: true });
+             }
+             render();
+             return observer.takeRecords().map(record => record.target.textContent);",
+        );
+        assert_eq!(rewritten, json!([]));
+    }
+
     /// Returns the errors that the console has logged since the last call. A failed HTTP request
     /// is shortened to its status code.
     pub fn console_errors(&self) -> Vec<String> {

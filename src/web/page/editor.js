@@ -1,143 +1,66 @@
-// The form that reads, writes and deletes the value of the current key.
+// The editor's Get, Put and New. Delete and Undo are in undo.js.
 //
-// Say a user loads the value "red" and starts typing, and meanwhile another client stores "blue".
-// Pressing Put would now overwrite a value that the user has never seen: a *lost update*. The editor
-// has three rules against losing data:
+// The user goes on clicking and typing while a node is slow to respond. So an action has three parts:
 //
-// - It asks before overwriting a version that it has not loaded. It learns of such a version from the
-//   inspector's polls, so it can miss a very recent one. The write itself is not conditional.
-// - It asks before discarding text that was typed but not stored.
-// - It is read-only if the text area cannot show the value exactly. Otherwise Put would store bytes
-//   that differ from what the user saw.
+// 1. At the click, it takes all that it needs from the document: its target (key_requests.js), and a claim
+//    with the contents of the form (form.js). It asks before discarding text that is not stored.
+// 2. It waits for the key's earlier writes (write_queue.js), and sends its requests.
+// 3. It offers the result to the form, which ignores it if the user has moved on.
 
 /** A longer value is offered as a download instead of being shown. */
 const EDITABLE_BYTES_MAX = 1024 * 1024;
 
-// Requests.
-
-/** Sends a request for the current key. Being `async`, it rejects if the key cannot have a URL. */
-async function fetchCurrentKey(options) {
-  return fetch(currentKeyUrl(), options);
+/** Loads the value of the current key at the user's request. */
+function getValue() {
+  const target = currentTarget();
+  dismissOldReports();
+  showStatus(`Reading ${quoteKey(target.key)} …`);
+  loadValue(target);
 }
 
-/**
- * Waits for `request`, and shows `successText` or the error below the form, unless `isObsolete()` is
- * true by then. Returns the response, even an unsuccessful one, or null if none arrived.
- */
-async function reportKeyRequest(request, successText, isObsolete = () => false) {
-  let response = null;
-  let message = successText;
-  try {
-    response = await request;
-    if (!response.ok) {
-      message = (await response.text()).trim();
-    }
-  } catch (error) {
-    message = error.message;
-  }
+/** Replaces the contents of the form. The target's key must be the current one. */
+async function loadValue(target) {
+  const claim = startLoading();
+  await lastPendingWrite(target.key)?.ended;
 
-  if (!isObsolete()) {
-    byId("editor-message").className = response?.ok ? "" : "bad";
-    byId("editor-message").textContent = message;
+  try {
+    showLoadedValue(claim, target, await readKey(target, EDITABLE_BYTES_MAX));
+  } catch (error) {
+    if (ownsForm(claim)) {
+      showStatus(error.message, "bad");
+      abandonLoading(claim);
+    }
   }
 
   reloadKeyList();
   refreshInspector();
-  return response;
 }
 
-/** Loads the value of the current key into the text area. */
-async function loadValue() {
-  readGeneration += 1;
-  const generation = readGeneration;
-  const isObsolete = () => generation !== readGeneration;
-
-  setEditorText("");
-  loadedVersion = null;
-  setReadOnlyReason(LOADING);
-
-  const response = await reportKeyRequest(fetchCurrentKey(), "", isObsolete);
-  if (isObsolete()) {
-    return;
-  }
-  if (response?.status === 404) {
-    // The key does not exist, so the user may type its first value.
-    makeEditable();
-    return;
-  }
-  if (!response?.ok) {
-    setReadOnlyReason(READ_FAILED_REASON);
+/** Stores the form as the value of the current key. */
+function storeValue() {
+  const target = currentTarget();
+  if (!isEditable() || !confirmOverwrite()) {
     return;
   }
 
-  const length = Number(response.headers.get("Content-Length"));
-  loadedTtl = response.headers.get("Ttl");
-  const expiry = loadedTtl ? `, expires in ${formatNumber(loadedTtl)} s` : "";
-  byId("editor-message").textContent = formatCount(length, "byte") + expiry;
-
-  if (length > EDITABLE_BYTES_MAX) {
-    response.body.cancel();
-    offerDownload("it is too long to show");
-    return;
-  }
-
-  const body = await response.arrayBuffer().catch(() => null);
-  if (isObsolete()) {
-    return;
-  }
-  if (body === null || body.byteLength !== length) {
-    setReadOnlyReason("Not editable here: the response was incomplete. Press Get to try again.");
-    return;
-  }
-  showLoadedValue(new Uint8Array(body), versionFromEtag(response));
-}
-
-/**
- * Returns the version in a response's ETag, in the form that `versionOf` returns. The tag is 32
- * hexadecimal digits in quotes. In Raft mode, a dot and the cluster id follow the digits.
- */
-function versionFromEtag(response) {
-  const etag = response.headers.get("ETag") ?? "";
-  const digits = etag.split(".")[0].replace(/\W/g, "");
-  return digits.padStart(32, "0");
-}
-
-/** Stores the text area as the value of the current key. */
-async function storeValue() {
-  if (readOnlyReason !== "") {
-    return;
-  }
-  if (hasRemoteChange()) {
-    const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
-    if (!confirm(`${warning} Overwrite it?`)) {
-      return;
+  const claim = claimForm();
+  enqueueWrite(STORE, target, async () => {
+    let deadline = deadlineOf(claim.ttl);
+    if (hasPassed(deadline)) {
+      askToDropDeadline(target.key, "Store");
+      deadline = null;
     }
+
+    const version = await writeKey(target, claim.text, deadline);
+    markStored(claim, version, deadline);
+  });
+}
+
+/** Throws unless the user wants to make a value permanent whose deadline has passed. */
+function askToDropDeadline(key, verb) {
+  if (!confirm(`The time to live of ${quoteKey(key)} has run out. ${verb} it so that it never expires?`)) {
+    throw new Error("its time to live has run out");
   }
-
-  const key = inspectedKey();
-  const isObsolete = () => inspectedKey() !== key;
-  const text = byId("value").value;
-  const successText = loadedTtl ? "Stored. The key no longer expires." : "Stored.";
-
-  // A poll may see this write before its response arrives. Without a loaded version,
-  // `reloadIfChanged` cannot mistake it for another client's write.
-  const previousVersion = loadedVersion;
-  forgetLoadedValue();
-
-  byId("editor-message").textContent = "Storing …";
-  const request = fetchCurrentKey({ method: "PUT", body: text });
-  const response = await reportKeyRequest(request, successText, isObsolete);
-  if (isObsolete()) {
-    return;
-  }
-
-  if (response?.ok) {
-    loadedVersion = versionFromEtag(response);
-    savedText = text;
-  } else {
-    loadedVersion = previousVersion;
-  }
-  loadedAt = performance.now();
 }
 
 // Input.
@@ -148,8 +71,8 @@ function startNewKey() {
   }
 
   byId("name").value = "";
-  byId("editor-message").textContent = "";
-  setEditorText("");
+  dismissOldReports();
+  clearForm();
   clearSelection();
   byId("name").focus();
 }
@@ -164,7 +87,7 @@ function handleKeyFieldKeydown(event) {
   if (isDirty()) {
     byId("value").focus();
   } else {
-    loadValue();
+    getValue();
   }
 }
 
@@ -175,11 +98,10 @@ function initEditor() {
   });
   byId("get").addEventListener("click", () => {
     if (confirmDiscard()) {
-      loadValue();
+      getValue();
     }
   });
-  byId("delete").addEventListener("click", deleteValue);
-  byId("undo").addEventListener("click", undoDelete);
+  setButtonAction(byId("delete"), deleteValue);
   byId("new").addEventListener("click", startNewKey);
   byId("name").addEventListener("keydown", handleKeyFieldKeydown);
   byId("value").addEventListener("keydown", event => {

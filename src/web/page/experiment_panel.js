@@ -25,6 +25,8 @@ function openExperiment(experiment) {
     nodes,
     steps: createExperimentSteps(experiment),
     stepIndex: 0,
+    // Whether the current step's requests are in flight.
+    isRunning: false,
     // Whether the current step's outcome has been seen. It stays set even if the cluster changes again.
     hasSeenOutcome: false,
   };
@@ -52,19 +54,39 @@ function goToStep(index) {
 }
 
 async function runCurrentStep() {
-  const step = activeExperiment.steps[activeExperiment.stepIndex];
+  const opened = activeExperiment;
+  const step = opened.steps[opened.stepIndex];
 
-  byId("experiment-run").disabled = true;
-  setText(byId("experiment-message"), "…");
-  await reportAction(byId("experiment-message"), step.run());
-  byId("experiment-run").disabled = false;
+  // Discard now what the user agrees to discard. Any text that a response finds was then typed later.
+  if (step.usesEditor && isDirty()) {
+    if (!confirmDiscard()) {
+      showOutcome(byId("experiment-message"), new Error("Store or discard your changes in the editor first"));
+      return;
+    }
+    clearForm();
+  }
+
+  opened.isRunning = true;
+  showOutcome(byId("experiment-message"), "…");
+  renderExperimentStep();
+
+  const outcome = await step.run(opened).catch(error => error);
+  opened.isRunning = false;
+  pollAllNodesNow();
+  if (opened !== activeExperiment) {
+    return;
+  }
+
+  showOutcome(byId("experiment-message"), outcome);
+  if (step.usesEditor && isDirty()) {
+    byId("experiment-message").append(". The editor has kept your text. To see the key, repeat this step.");
+  }
+  renderExperimentStep();
 
   // Disabling the button has taken the focus from it.
   if (document.activeElement === document.body) {
     byId("experiment-run").focus();
   }
-
-  pollAllNodesNow();
 }
 
 function renderExperiment() {
@@ -87,12 +109,11 @@ function renderExperiment() {
 }
 
 function renderExperimentStep() {
-  const { experiment, steps, stepIndex } = activeExperiment;
+  const { experiment, steps, stepIndex, isRunning } = activeExperiment;
   const step = steps[stepIndex];
 
   // A step is not complete while its action is running, even if the outcome is already visible. The
   // user should get to read the action's message before moving on.
-  const isRunning = byId("experiment-run").disabled;
   if (!isRunning && !activeExperiment.hasSeenOutcome && step.isComplete) {
     activeExperiment.hasSeenOutcome = step.isComplete();
   }
@@ -106,6 +127,7 @@ function renderExperimentStep() {
   setText(byId("experiment-reading"), step.furtherReading ? `Further reading: ${step.furtherReading}.` : "");
 
   const runButton = byId("experiment-run");
+  runButton.disabled = isRunning;
   runButton.hidden = !step.button;
   runButton.classList.toggle("primary", !isComplete);
   setText(runButton, step.button ?? "");

@@ -5,7 +5,9 @@
 // An experiment is a list of steps. Every step has a `title`, and a `text` that says what to do and what to
 // predict. The other fields are optional:
 //
-// - `button` is the label of a button that calls `run`, which returns a promise of a message.
+// - `button` is the label of a button that calls `run`, which returns a promise of a message. Its argument is
+//   the `activeExperiment` at the click.
+// - `usesEditor` says that `run` shows its own key in the editor.
 // - `isComplete` tests whether the polls show the expected outcome. Only the last step may omit it.
 // - `explanation` is shown once the step is complete.
 // - `furtherReading` says where the mechanism is implemented or described.
@@ -27,25 +29,27 @@ function faultStep(experiment, target, title) {
   };
 }
 
-/** Writes a value to `node`, and then shows that key and that node in the editor and the inspector. */
-async function writeAndShow(node, key, value) {
-  if (!confirmDiscard()) {
-    throw new Error("Store or discard your changes in the editor first");
+/**
+ * Writes a value to `node`, and then shows that key and that node in the editor and the inspector. It leaves
+ * the editor alone if the user has unsaved text there, or has closed the experiment meanwhile.
+ */
+async function writeAndShow(opened, node, key, value) {
+  const target = { key: parseKey(key), node };
+  const failure = await enqueueWrite(STORE, target, () => writeKey(target, value, null));
+  if (failure !== null) {
+    throw failure;
   }
-  await fetchFromNode(node, `/keys/${key}`, { method: "PUT", body: value });
 
-  byId("node-select").value = idOf(node);
-  selectedKey = null;
-  byId("name").value = key;
-  byId("name").readOnly = false;
-  loadValue();
+  if (opened === activeExperiment && !isDirty()) {
+    selectTarget(target);
+  }
   return `OK from ${nameOf(node)}`;
 }
 
 /** Like `writeAndShow`, for a write that should be refused: the error becomes the returned message. */
-async function writeExpectingRefusal(node, key, value) {
+async function writeExpectingRefusal(opened, node, key, value) {
   try {
-    return await writeAndShow(node, key, value);
+    return await writeAndShow(opened, node, key, value);
   } catch (error) {
     return `${nameOf(node)}: ${error.message}`;
   }
@@ -71,7 +75,8 @@ function conflictSteps(isolatedNode) {
       text: `Store the colour green at ${connected}. Watch the change travel along the links, `
         + "until every node shows it.",
       button: "Store green",
-      run: () => writeAndShow(connectedNode, "colour", "green"),
+      usesEditor: true,
+      run: opened => writeAndShow(opened, connectedNode, "colour", "green"),
       isComplete: () => allNodesHave("green"),
     },
     faultStep(CONFLICT_EXPERIMENT, isolatedNode, "The network is partitioned"),
@@ -93,9 +98,10 @@ function raftConflictSteps(connectedNode, isolatedNode) {
       text: `Store red at ${connected}, then blue at ${isolated}. Predict: which write is acknowledged?`,
       explanation: `${isolated} could not reach a majority, so it waited and then refused the write.`,
       button: "Store both",
-      run: async () => {
-        const first = await writeAndShow(connectedNode, "colour", "red");
-        const second = await writeExpectingRefusal(isolatedNode, "colour", "blue");
+      usesEditor: true,
+      run: async opened => {
+        const first = await writeAndShow(opened, connectedNode, "colour", "red");
+        const second = await writeExpectingRefusal(opened, isolatedNode, "colour", "blue");
         return `${first}. ${second}`;
       },
       isComplete: () => hasValue(connectedNode, "red") && !hasValue(isolatedNode, "red"),
@@ -129,9 +135,10 @@ function eventualConflictSteps(connectedNode, isolatedNode) {
         + "acknowledged, and what does each node show?",
       explanation: "Both writes were acknowledged. The replicas have diverged: each side has its own colour.",
       button: "Store both",
-      run: async () => {
-        const first = await writeAndShow(connectedNode, "colour", "red");
-        const second = await writeAndShow(isolatedNode, "colour", "blue");
+      usesEditor: true,
+      run: async opened => {
+        const first = await writeAndShow(opened, connectedNode, "colour", "red");
+        const second = await writeAndShow(opened, isolatedNode, "colour", "blue");
         return `${first}. ${second}`;
       },
       isComplete: () => hasValue(connectedNode, "red") && hasValue(isolatedNode, "blue"),
@@ -167,7 +174,8 @@ function failoverSteps(oldLeaderNode) {
         + "watch the links. Predict: which node replicates the write to the others?",
       explanation: `${follower} forwarded the write to the leader, which replicated it to all followers.`,
       button: "Store Dylan",
-      run: () => writeAndShow(followerNode, "name", "Dylan"),
+      usesEditor: true,
+      run: opened => writeAndShow(opened, followerNode, "name", "Dylan"),
       isComplete: () => allNodesHave("Dylan"),
     },
     faultStep(FAILOVER_EXPERIMENT, oldLeaderNode, "The leader is cut off"),
@@ -185,14 +193,15 @@ function failoverSteps(oldLeaderNode) {
       title: "A write on each side",
       text: `Store Ada at the new leader, and Bob at ${oldLeader}. Predict: which write is acknowledged?`,
       button: "Store both",
-      run: async () => {
+      usesEditor: true,
+      run: async opened => {
         const newLeaderNode = findLeader();
         if (newLeaderNode === undefined) {
           throw new Error("There is no leader at the moment. Try again.");
         }
 
-        const first = await writeAndShow(newLeaderNode, "name", "Ada");
-        const second = await writeExpectingRefusal(oldLeaderNode, "name", "Bob");
+        const first = await writeAndShow(opened, newLeaderNode, "name", "Ada");
+        const second = await writeExpectingRefusal(opened, oldLeaderNode, "name", "Bob");
         return `${first}. ${second}`;
       },
       isComplete: () => findLeader() !== undefined && hasValue(findLeader(), "Ada"),

@@ -1,4 +1,13 @@
-// The state of the editor's form.
+// What the editor's form holds, and which response may change it.
+//
+// A response can arrive after the user has chosen another key, or has typed more. So Get, Put and Delete each
+// *claim* the form at their click, and present that claim with their result.
+//
+// - Only the latest claim can change the form. A change of key ends that claim too.
+// - No result discards typed text. A claim remembers what the fields held at the click, and the fields are
+//   read-only while a value is loading.
+// - The form is read-only if the text area cannot show the value exactly. Otherwise Put would store bytes
+//   that differ from what the user saw.
 
 /** How many bytes of a binary value are shown in hexadecimal. */
 const BINARY_PREVIEW_BYTES = 64;
@@ -20,29 +29,33 @@ let readOnlyReason = "";
 /** The text that was last loaded or stored. The text area differs from it if the user has typed. */
 let savedText = "";
 
-/** The version that was last loaded or stored, in the form that `versionOf` returns, or null. */
-let loadedVersion = null;
+/** The claim that may change the form, as `{ text, ttl }`, or null. */
+let formClaim = null;
 
-/** When `loadedVersion` was set, by `performance.now()`. */
-let loadedAt = 0;
+function claimForm() {
+  formClaim = { text: byId("value").value, ttl: captureTtl() };
+  return formClaim;
+}
 
-/** The seconds that the value had left to live when it was loaded, or null if it does not expire. */
-let loadedTtl = null;
+function ownsForm(claim) {
+  return claim === formClaim;
+}
 
-/** Incremented whenever a read in flight becomes obsolete, so that its late response is ignored. */
-let readGeneration = 0;
+function isEditable() {
+  return readOnlyReason === "";
+}
 
 function setEditorText(text) {
   savedText = text;
   byId("value").value = text;
 }
 
-/** Whether the text area has changes that are not stored. */
+/** Whether the form has changes that are not stored. */
 function isDirty() {
-  return readOnlyReason === "" && byId("value").value !== savedText;
+  return isEditable() && (byId("value").value !== savedText || isTtlEdited());
 }
 
-/** Returns whether the text area may be overwritten, and asks the user if it has unsaved changes. */
+/** Returns whether the form may be overwritten, and asks the user if it has unsaved changes. */
 function confirmDiscard() {
   return !isDirty() || confirm("Your changes have not been stored. Discard them?");
 }
@@ -54,6 +67,7 @@ function makeEditable() {
 function setReadOnlyReason(reason) {
   readOnlyReason = reason;
   byId("value").readOnly = reason !== "";
+  byId("ttl").readOnly = reason !== "";
   byId("put").disabled = reason !== "";
 
   let notice = reason === LOADING ? "" : reason;
@@ -63,62 +77,125 @@ function setReadOnlyReason(reason) {
       notice += ` Percent-encoded, it is ${selectedKey.encoded}.`;
     }
   }
-  byId("read-only-notice").textContent = notice.trim();
+  setText(byId("read-only-notice"), notice.trim());
   byId("read-only-notice").hidden = notice === "";
 }
 
 /** Makes the editor read-only because of what the value contains, and links to the value instead. */
-function offerDownload(reason) {
+function offerDownload(target, reason) {
   setReadOnlyReason(`Not editable here: ${reason}.`);
-  appendElement(byId("read-only-notice"), "a", { href: currentKeyUrl(), download: "" }, " Download");
-}
-
-function forgetLoadedValue() {
-  loadedVersion = null;
-  loadedTtl = null;
+  appendElement(byId("read-only-notice"), "a", { href: urlOf(target), download: "" }, " Download");
 }
 
 /**
  * Forgets which key the text area belongs to. Editable text stays, so that it can be stored under the
  * new key. Read-only text is cleared, because it may not be an exact copy of any value.
  */
-function detachEditor() {
-  readGeneration += 1;
-  forgetLoadedValue();
-  offerUndo(null);
+function detachForm() {
+  formClaim = null;
+  forgetLoadedVersion();
+  detachTtl();
 
-  if (readOnlyReason !== "") {
+  if (!isEditable()) {
     setEditorText("");
   }
   makeEditable();
 }
 
-/** Shows a value, and makes it editable if the text area shows it exactly. */
-function showLoadedValue(bytes, version) {
-  let text;
+function clearForm() {
+  setEditorText("");
+  showDeadline(null);
+  detachForm();
+}
+
+/** Empties the form and locks it. Returns the claim of the read that is to fill it. */
+function startLoading() {
+  clearForm();
+  setReadOnlyReason(LOADING);
+  return claimForm();
+}
+
+// The results of actions.
+
+/** If the form still waits for a value after the action with `claim` has failed, none will arrive. */
+function abandonLoading(claim) {
+  if (ownsForm(claim) && readOnlyReason === LOADING) {
+    setReadOnlyReason(READ_FAILED_REASON);
+  }
+}
+
+function markStored(claim, version, deadline) {
+  if (!ownsForm(claim)) {
+    return;
+  }
+
+  savedText = claim.text;
+  markTtlStored(claim.ttl, deadline);
+  setLoadedVersion(version);
+}
+
+function markDeleted(claim) {
+  if (!ownsForm(claim)) {
+    return;
+  }
+
+  const hasTypedSince = byId("value").value !== claim.text || byId("ttl").value !== claim.ttl.text;
+  if (hasTypedSince) {
+    savedText = "";
+  } else {
+    clearForm();
+  }
+  setLoadedVersion(null);
+}
+
+/** Shows a result of `readKey`. */
+function showLoadedValue(claim, target, value) {
+  if (!ownsForm(claim)) {
+    return;
+  }
+  if (value === null) {
+    // The user may type the key's first value.
+    showStatus("no such key", "bad");
+    setLoadedVersion(null);
+    makeEditable();
+    return;
+  }
+
+  const { bytes, length, version, deadline } = value;
+  const text = bytes === null ? null : decodeText(bytes);
+  const isBinary = bytes !== null && text === null;
+  const expiry = deadline === null ? "" : `, expires in ${formatNumber(secondsUntil(deadline))} s`;
+  const preview = isBinary ? `, not text: ${formatBinaryPreview(bytes)}` : "";
+  showStatus(formatCount(length, "byte") + expiry + preview);
+  setEditorText(text ?? "");
+  showDeadline(deadline);
+
+  if (bytes === null) {
+    offerDownload(target, "it is too long to show");
+  } else if (isBinary) {
+    offerDownload(target, "it is not text");
+  } else if (byId("value").value !== text) {
+    // A text area turns both CR and CR LF into LF.
+    offerDownload(target, "editing would change its line endings (CR)");
+  } else if (CONTROL_CHARS.test(text)) {
+    offerDownload(target, "it contains invisible control characters");
+  } else {
+    setLoadedVersion(version);
+    makeEditable();
+  }
+}
+
+/** Returns null unless `bytes` are valid UTF-8. */
+function decodeText(bytes) {
   try {
     // `ignoreBOM` keeps a leading byte order mark, which the decoder would otherwise strip.
-    text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    const preview = Array.from(bytes.slice(0, BINARY_PREVIEW_BYTES), formatHexByte).join(" ");
-    const ellipsis = bytes.length > BINARY_PREVIEW_BYTES ? " …" : "";
-    byId("editor-message").textContent += `, not text: ${preview}${ellipsis}`;
-    offerDownload("it is not text");
-    return;
+    return null;
   }
+}
 
-  // A text area turns both CR and CR LF into LF.
-  setEditorText(text);
-  if (byId("value").value !== text) {
-    offerDownload("editing would change its line endings (CR)");
-    return;
-  }
-  if (CONTROL_CHARS.test(text)) {
-    offerDownload("it contains invisible control characters");
-    return;
-  }
-
-  makeEditable();
-  loadedVersion = version;
-  loadedAt = performance.now();
+function formatBinaryPreview(bytes) {
+  const preview = Array.from(bytes.slice(0, BINARY_PREVIEW_BYTES), formatHexByte).join(" ");
+  return bytes.length > BINARY_PREVIEW_BYTES ? `${preview} …` : preview;
 }

@@ -41,6 +41,16 @@ function parseKey(encoded) {
   return { encoded, label, isPlainText: label === text };
 }
 
+/** A key has several encodings: a node writes "(" as "%28", and the browser does not. */
+function isSameKey(a, b) {
+  return decodeBytes(a.encoded) === decodeBytes(b.encoded);
+}
+
+/** Returns a string with one character for each byte of a percent-encoded key. */
+function decodeBytes(encoded) {
+  return encoded.replace(/%([0-9a-f]{2})/gi, (_match, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
+}
+
 /** Decodes a key byte by byte, and escapes every byte that is not printable ASCII. */
 function binaryKeyLabel(encoded) {
   return encoded.replace(/%(..)/g, (_match, hex) => {

@@ -58,7 +58,7 @@ function areAllLinksLive() {
 
 /**
  * Applies `action`, which is "cut" or "heal", to both ends of each link. If some ends fail, the others
- * are still changed, and the first failure is thrown. Success is an empty message for `reportAction`.
+ * are still changed, and the first failure is thrown. Success is an empty message for `showOutcome`.
  */
 async function setLinks(links, action) {
   const requests = [];
@@ -108,8 +108,18 @@ function lacksSilentCuts(node) {
   return Boolean(node.status) && node.status.cut_peers === undefined;
 }
 
+/** A click clears the last error. A late success does not, because the error may be another link's. */
+async function setLinksAndReport(links, action) {
+  showOutcome(byId("link-message"), "");
+  try {
+    await setLinks(links, action);
+  } catch (error) {
+    showOutcome(byId("link-message"), error);
+  }
+}
+
 function healAllLinks() {
   if (isAnyLinkCut()) {
-    reportAction(byId("link-message"), setLinks(nodes.flatMap(linksOf), "heal"));
+    setLinksAndReport(nodes.flatMap(linksOf), "heal");
   }
 }

@@ -14,7 +14,12 @@
 //   summary.js                            the header and the alerts
 //   topology.js, traffic.js               the cluster diagram and its moving dots
 //   events.js, metrics.js, charts.js      the nodes' logs and statistics
-//   key_list.js, selection.js, editor.js  browsing and editing keys
+//   key_list.js, selection.js             browsing keys, and choosing one
+//   editor.js, undo.js                    the actions on that key: Get, Put, Delete and Undo
+//   key_requests.js, write_queue.js       their requests, and the order of those
+//   form.js, ttl_field.js                 what the editor's fields hold
+//   editor_messages.js                    what is running, and what has failed
+//   remote_changes.js                     notices other clients' writes to the key
 //   inspector.js                          one key on every node
 //   experiments.js, experiment_steps.js   guided experiments, and their steps
 //   experiment_panel.js                   leads the user through one
@@ -53,6 +58,7 @@ async function main() {
   initKeyList();
   initSelection();
   initEditor();
+  initTtlField();
   initInspector();
   initExperimentPanel();
 

@@ -228,7 +228,14 @@ async function pollInspectedRecord(node) {
 
   // Only the status says whether a node is reachable. This request can fail because of the key, for example
   // if the browser's cookies leave no room for a long one.
-  node.record = key === null ? undefined : await fetchJson(node, `/records/${key}`).catch(() => undefined);
+  const record = key === null ? undefined : await fetchJson(node, `/records/${key}`).catch(() => undefined);
+
+  // The node's card would show this record as that of the key which the user has chosen meanwhile.
+  if (key !== inspectedKey()) {
+    return;
+  }
+
+  node.record = record;
   node.recordKey = key;
   node.recordRequestedAt = requestedAt;
 }

@@ -1,9 +1,31 @@
 // Notices that another client has changed the key in the form.
+//
+// Say a user loads the value "red" and starts typing, and meanwhile another client stores "blue". Pressing
+// Put would now overwrite a value that the user has never seen: a *lost update*. So the editor asks before
+// overwriting a version that it has not loaded. It learns of such a version from the inspector's polls, so it
+// can miss a very recent one. The write itself is not conditional.
 
 /** How long a Raft follower may take to apply a write that it has forwarded to the leader. */
 const APPLY_GRACE_MS = 1000;
 
 const REMOTE_CHANGE_WARNING = "The key has changed since you read it.";
+
+/** The version that was last loaded or stored, in the form that `versionOf` returns, or null. */
+let loadedVersion = null;
+
+/** When `loadedVersion` was set, by `performance.now()`. */
+let loadedAt = 0;
+
+/** `version` is null if the key has no value. */
+function setLoadedVersion(version) {
+  loadedVersion = version;
+  loadedAt = performance.now();
+}
+
+function forgetLoadedVersion() {
+  loadedVersion = null;
+  loadedAt = 0;
+}
 
 /** Whether the last poll of the selected node found something other than what the editor loaded. */
 function hasRemoteChange() {
@@ -12,12 +34,17 @@ function hasRemoteChange() {
     return false;
   }
 
+  // A poll may see the page's own write before the response to that write arrives.
+  if (lastPendingWrite(currentTarget().key) !== undefined) {
+    return false;
+  }
+
   const polledVersion = isLiveRecord(record) ? versionOf(record) : null;
   if (polledVersion === loadedVersion) {
     return false;
   }
   if (loadedVersion === null) {
-    return true;
+    return recordRequestedAt > loadedAt;
   }
   if (polledVersion !== null && polledVersion > loadedVersion) {
     return true;
@@ -28,16 +55,21 @@ function hasRemoteChange() {
   return recordRequestedAt > loadedAt + APPLY_GRACE_MS;
 }
 
+/** Returns whether Put may go ahead, and asks if it would overwrite a value that the user has not seen. */
+function confirmOverwrite() {
+  const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
+  return !hasRemoteChange() || confirm(`${warning} Overwrite it?`);
+}
+
 /** Reloads a value that another client has changed, or warns if that would discard unsaved text. */
 function reloadIfChanged() {
-  if (readOnlyReason !== "" || loadedVersion === null || !hasRemoteChange()) {
+  if (!isEditable() || loadedVersion === null || !hasRemoteChange()) {
     return;
   }
 
   if (isDirty()) {
-    byId("editor-message").className = "bad";
-    byId("editor-message").textContent = REMOTE_CHANGE_WARNING;
+    showStatus(REMOTE_CHANGE_WARNING, "bad");
   } else {
-    loadValue();
+    loadValue(currentTarget());
   }
 }

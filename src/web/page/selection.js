@@ -56,13 +56,13 @@ function fitsInUrl(encodedKey) {
   return encodedKey.length < HTTP_HEAD_BYTES_MAX && !isDotSegment(encodedKey);
 }
 
-/** Returns the URL of the current key on the selected node. Throws if the key cannot have a URL. */
-function currentKeyUrl() {
-  const key = currentKey();
-  if (!fitsInUrl(key)) {
-    throw new Error("a browser cannot put this key in a URL; use ./run_client.sh");
-  }
-  return `${BASE_URL}${selectedNode().proxyPath}/keys/${key}`;
+/** Returns the key and the node to which an action applies if it is clicked now. */
+function currentTarget() {
+  return { key: parseKey(currentKey()), node: selectedNode() };
+}
+
+function isCurrentKey(key) {
+  return isSameKey(key, parseKey(currentKey()));
 }
 
 /** Returns the percent-encoded key whose records are polled, or null if there is no such key. */
@@ -87,10 +87,15 @@ function selectKey(key) {
   byId("name").value = key.label;
   byId("name").readOnly = !key.isPlainText;
 
-  offerUndo(null);
   renderKeyList();
   refreshInspector();
-  loadValue();
+  getValue();
+}
+
+/** Like `selectKey`, but also chooses the node. */
+function selectTarget({ key, node }) {
+  byId("node-select").value = idOf(node);
+  selectKey(key);
 }
 
 /** Makes the text of the key field the current key. */
@@ -98,7 +103,8 @@ function clearSelection() {
   selectedKey = null;
   byId("name").readOnly = false;
 
-  detachEditor();
+  detachForm();
+  showStatus("");
   renderKeyList();
   refreshInspector();
 }

@@ -123,7 +123,7 @@ function updateLinkLabel(label, { from, to, labelFraction, link }) {
   updateLinkButton(button, {
     names: [nameOf(from.node), nameOf(to.node)],
     isCut,
-    change: action => reportAction(byId("link-message"), setLinks([{ a: from.node, b: to.node }], action)),
+    change: action => setLinksAndReport([{ a: from.node, b: to.node }], action),
   });
 
   label.hidden = button.hidden && description.textContent === "";

@@ -1,66 +1,150 @@
 // Delete and Undo.
+//
+// Delete asks nothing, so Undo is the only protection against a wrong click. Delete first reads the value,
+// and the page keeps that *copy*, whichever key or node the user goes on to.
+//
+// - A copy is dropped only when it has been restored, or when a later click has deleted another value. So
+//   there is usually one. But if two deletes overlap, or the outcome of one is unknown, the page cannot tell
+//   which value was deleted last, and offers both.
+// - Undo restores only a key that it has just found missing.
 
-/** What the undo button would restore, as `{ url, value, ttl }`, or null. */
-let deletedValue = null;
+/** The copies, newest first and at most one for each key, as `{ key, bytes, version, deadline }`. */
+let deletedCopies = [];
 
-/** Shows the undo button for `deleted`, or hides it if that is null. */
-function offerUndo(deleted) {
-  deletedValue = deleted;
-  byId("undo").hidden = deleted === null;
-}
-
-/** Deletes the current key, and offers to undo that if its value could be read first. */
 async function deleteValue() {
-  if (!confirmDiscard()) {
+  const target = currentTarget();
+  if (repeatsPendingWrite(DELETE, target) || !confirmDiscard()) {
     return;
   }
 
-  const interruptsLoad = readOnlyReason === LOADING;
-  readGeneration += 1;
-  const generation = readGeneration;
-  forgetLoadedValue();
-
-  const backup = await fetchBackup();
-  const response = await reportKeyRequest(fetchCurrentKey({ method: "DELETE" }), "Deleted.");
-  if (generation !== readGeneration) {
-    return;
-  }
-
-  if (response?.ok) {
-    offerUndo(backup);
-    setEditorText("");
-    makeEditable();
-  } else if (interruptsLoad) {
-    // The interrupted load will never finish, so tell the user how to start another.
-    setReadOnlyReason(READ_FAILED_REASON);
+  const claim = claimForm();
+  const olderCopies = deletedCopies;
+  const failure = await enqueueWrite(DELETE, target, () => copyAndDelete(target, olderCopies));
+  if (failure === null) {
+    markDeleted(claim);
+  } else {
+    abandonLoading(claim);
   }
 }
 
-/** Reads what `undoDelete` needs to restore the current key. Returns null if there is no value to read. */
-async function fetchBackup() {
-  const response = await fetchCurrentKey().catch(() => null);
-  if (!response?.ok) {
-    return null;
-  }
+async function copyAndDelete(target, olderCopies) {
+  // If no request can name the key, do not ask whether to delete it without a copy.
+  checkKey(target.key);
 
-  const value = await response.blob().catch(() => null);
-  if (value === null) {
-    return null;
-  }
-  return { url: currentKeyUrl(), value, ttl: response.headers.get("Ttl") };
-}
-
-/** Stores the deleted value again, unless the key has been given a new value since. */
-async function undoDelete() {
-  const { url, value, ttl } = deletedValue;
-  offerUndo(null);
-
-  if (hasRemoteChange()) {
-    byId("editor-message").textContent = "Not restored: the key has a new value.";
+  const copy = await readCopy(target);
+  if (copy === null) {
+    // In eventual mode, another node may have a value that this one lacks.
+    await deleteKey(target);
     return;
   }
 
-  const query = ttl ? `?ttl=${ttl}` : "";
-  await reportKeyRequest(fetch(url + query, { method: "PUT", body: value }), "Restored.");
-  loadValue();
+  try {
+    await deleteKey(target);
+  } catch (error) {
+    if (error instanceof UnknownOutcomeError) {
+      keepCopy(copy);
+    }
+    throw error;
+  }
+  keepCopy(copy);
+  dropCopies(olderCopies);
+}
+
+/** Returns null if the key has no value, or if the read fails and the user agrees to do without a copy. */
+async function readCopy(target) {
+  try {
+    const value = await readKey(target);
+    return value === null ? null : { ...value, key: target.key };
+  } catch (error) {
+    const problem = `${quoteKey(target.key)} could not be read (${error.message})`;
+    if (!confirm(`${problem}, so Undo cannot restore it. Delete it anyway?`)) {
+      throw error;
+    }
+    return null;
+  }
+}
+
+async function undoDelete(copy) {
+  const target = { key: copy.key, node: selectedNode() };
+  if (repeatsPendingWrite(RESTORE, target)) {
+    return;
+  }
+
+  // If this has to wait for another delete of the key, that is the delete to undo.
+  const failure = await enqueueWrite(RESTORE, target, () => restore(target, findCopy(copy.key) ?? copy));
+  if (failure === null && isCurrentKey(target.key) && !isDirty()) {
+    loadValue(target);
+  }
+}
+
+async function restore(target, copy) {
+  await checkIsMissing(target, copy);
+
+  let { deadline } = copy;
+  if (hasPassed(deadline)) {
+    askToDropDeadline(target.key, "Restore");
+    deadline = null;
+
+    // The question may have been open for minutes.
+    await checkIsMissing(target, copy);
+  }
+
+  // A gap remains: this overwrites a value that was stored after the check, or that has not reached this
+  // node yet. Only a conditional write could close the gap, and clusters in eventual mode refuse those.
+  await writeKey(target, copy.bytes, deadline);
+  dropCopies([copy]);
+}
+
+/** Throws unless the key has no value. This asks the node, because the last poll may be out of date. */
+async function checkIsMissing(target, copy) {
+  const version = await readVersion(target);
+  if (version === copy.version) {
+    throw new Error(`${nameOf(target.node)} still has the value`);
+  }
+  if (version !== null) {
+    throw new Error("the key has a new value");
+  }
+}
+
+// The copies, and their buttons.
+
+function findCopy(key) {
+  return deletedCopies.find(copy => isSameKey(copy.key, key));
+}
+
+function keepCopy(copy) {
+  const replaced = findCopy(copy.key);
+  deletedCopies = [copy, ...deletedCopies.filter(other => other !== replaced)];
+  renderUndoButtons();
+}
+
+function dropCopies(copies) {
+  const focused = document.activeElement;
+  deletedCopies = deletedCopies.filter(copy => !copies.includes(copy));
+  renderUndoButtons();
+
+  // Otherwise a user of the keyboard would have to start again at the top of the page.
+  if (focused.hidden || !focused.isConnected) {
+    byId("get").focus();
+  }
+}
+
+function renderUndoButtons() {
+  const [newest, ...older] = deletedCopies;
+
+  byId("undo").hidden = newest === undefined;
+  if (newest !== undefined) {
+    updateUndoButton(byId("undo"), newest);
+  }
+
+  syncChildren(byId("older-undos"), older, {
+    keyOf: copy => copy.key.encoded,
+    create: parent => appendElement(parent, "button", { type: "button", class: "undo" }),
+    update: updateUndoButton,
+  });
+}
+
+function updateUndoButton(button, copy) {
+  setText(button, `Undo the delete of ${quoteKey(copy.key)}`);
+  setButtonAction(button, () => undoDelete(copy));
 }

@@ -12,16 +12,20 @@
 //! - The probes and the status tell whether a node can serve, and if not, why: `health.rs`.
 //! - A node forwards requests to its peers, and cuts and heals its links to them: `peers.rs`.
 //! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
+//! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
+//! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
 //!
 //! `requests.rs` has the requests that several of these files send, and `counter.rs` lets two
 //! clients compete for one key. The tests of the page need a browser, so they are `#[ignore]`d.
+//! `editor_page.rs` lets them hold back a response.
 
 mod access;
 mod conditional_writes;
 mod counter;
+mod editor_page;
 mod framing;
 mod health;
 mod keep_alive;
@@ -30,6 +34,8 @@ mod long_polls;
 mod page;
 mod page_display;
 mod page_experiments;
+mod page_late_responses;
+mod page_safeguards;
 mod page_status;
 mod peers;
 mod queries;

@@ -40,7 +40,7 @@ fn a_key_is_put_found_read_and_deleted_by_hand() {
     browser.press("#delete", "Deleted.");
     browser.wait_for_text("#key-range", "no keys");
     browser.press("#get", "no such key");
-    assert_eq!(browser.console_errors(), ["404"], "only the last request failed");
+    assert_eq!(browser.console_errors(), ["404", "404"], "Undo and Get found no value");
 }
 
 #[test]
@@ -248,34 +248,6 @@ fn selecting_a_key_of_dots_does_not_make_the_node_unreachable() {
     let poll = "pollInspectedRecord(localNode).then(() => 'succeeded', error => error.message)";
     assert_eq!(browser.eval(poll), "succeeded");
     browser.wait_for_text("#state", "ready");
-}
-
-/// Otherwise the next Put would store one key's value under another key.
-#[test]
-#[ignore = "drives a browser"]
-fn a_late_response_does_not_replace_the_key_being_shown() {
-    let Some((browser, _server, mut connection)) = open_page() else { return };
-    connection.check("MSET slow old fast new -> +OK");
-
-    // Hold back the response for one key until another key is shown.
-    browser.run(
-        "const real = window.fetch; \
-         window.fetch = (...request) => String(request[0]).endsWith('/slow') && !request[1] \
-           ? new Promise(done => { window.release = () => done(real(...request)); }) : \
-           real(...request)",
-    );
-
-    browser.get("slow");
-    browser.wait_until("window.release !== undefined");
-    assert_eq!(browser.eval("byId('put').disabled"), true, "nothing is stored while reading");
-    browser.get("fast");
-    browser.wait_for_value("new");
-
-    browser.eval("(async () => { await window.release(); await fetch('/livez'); })()");
-    assert_eq!(browser.eval("byId('value').value"), "new");
-
-    browser.press("#put", "Stored.");
-    connection.check("MGET slow fast -> ['old', 'new']");
 }
 
 /// A page that requested absolute paths would miss the proxy's prefix.

@@ -11,13 +11,29 @@ function termClass(term) {
 /**
  * Makes a button run `action`, or nothing if that is null. A button that injects a fault turns into the
  * one that repairs it, so the second click of a double click is ignored.
+ *
+ * If `action` returns a promise, the button looks busy until that is settled.
  */
 function setButtonAction(button, action) {
-  button.onclick = event => {
-    if (event.detail < 2) {
-      action?.();
+  button.onclick = async event => {
+    if (event.detail >= 2) {
+      return;
+    }
+
+    countRunningActions(button, 1);
+    try {
+      await action?.();
+    } finally {
+      countRunningActions(button, -1);
     }
   };
+}
+
+/** A busy button still works, because it may stand for another action by now. So several can be running. */
+function countRunningActions(button, change) {
+  const count = Number(button.dataset.running ?? 0) + change;
+  button.dataset.running = count;
+  button.setAttribute("aria-busy", count > 0);
 }
 
 /** Appends the button that cuts and heals a link, which shows a pair of scissors. */

@@ -82,13 +82,9 @@ function syncChildren(parent, items, { keyOf, create, update }) {
   }
 }
 
-/** Waits for `action`, a promise of a message, and shows that message or its error in `element`. */
-async function reportAction(element, action) {
-  try {
-    setText(element, await action);
-    element.classList.remove("bad");
-  } catch (error) {
-    setText(element, error.message);
-    element.classList.add("bad");
-  }
+/** Shows the outcome of an action, which is a message or an `Error`. */
+function showOutcome(element, outcome) {
+  const isError = outcome instanceof Error;
+  setText(element, isError ? outcome.message : outcome);
+  element.classList.toggle("bad", isError);
 }

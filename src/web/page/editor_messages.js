@@ -1,0 +1,97 @@
+// The lines of text below the editor's form.
+//
+// With a single line, the response to a Get would replace the news that another key's write has failed. So
+// there is a *status*, which is about the key in the form, and a *report* for each write, which names its
+// key. No response removes the report of a failure: only a later action of the user does.
+
+/** A failure stays at least this long, because it may appear just before the user's next click. */
+const FAILURE_SHOWN_MIN_MS = 10_000;
+
+/** A longer key is shortened in a message, in a question and on a button. */
+const QUOTED_KEY_CHARS_MAX = 80;
+
+let editorStatus = { text: "", severity: "" };
+
+/** Each report is `{ kind, key, text, severity, shownUntil }`. */
+const writeReports = new Set();
+
+/** Long keys often differ only at the end, so this leaves out the middle. */
+function quoteKey({ label }) {
+  const chars = [...label];
+  if (chars.length <= QUOTED_KEY_CHARS_MAX) {
+    return `“${label}”`;
+  }
+
+  const half = QUOTED_KEY_CHARS_MAX / 2;
+  return `“${chars.slice(0, half).join("")}…${chars.slice(-half).join("")}”`;
+}
+
+function showStatus(text, severity = "") {
+  editorStatus = { text, severity };
+  renderEditorMessages();
+}
+
+/** Shows that a write is running, and returns its report. A new attempt replaces the key's failures. */
+function startReport(kind, key) {
+  for (const report of writeReports) {
+    if (report.severity === "bad" && isSameKey(report.key, key)) {
+      writeReports.delete(report);
+    }
+  }
+  if (isCurrentKey(key)) {
+    showStatus("");
+  }
+  dismissOldReports();
+
+  const text = `${kind.running} ${quoteKey(key)} …`;
+  const report = { kind, key, text, severity: "", shownUntil: Infinity };
+  writeReports.add(report);
+  renderEditorMessages();
+  return report;
+}
+
+/** `failure` is the write's error, or null. */
+function finishReport(report, failure) {
+  const { kind, key } = report;
+
+  if (failure !== null) {
+    const outcome = failure instanceof UnknownOutcomeError
+      ? `${kind.running} ${quoteKey(key)} may have failed`
+      : `${kind.failed} ${quoteKey(key)}`;
+    report.text = `${outcome}: ${failure.message}`;
+    report.severity = "bad";
+    report.shownUntil = performance.now() + FAILURE_SHOWN_MIN_MS;
+  } else if (isCurrentKey(key)) {
+    writeReports.delete(report);
+    showStatus(`${kind.done}.`);
+  } else {
+    report.text = `${kind.done} ${quoteKey(key)}.`;
+    report.shownUntil = 0;
+  }
+  renderEditorMessages();
+}
+
+/** Makes room for the user's next action. */
+function dismissOldReports() {
+  for (const report of writeReports) {
+    if (report.shownUntil < performance.now()) {
+      writeReports.delete(report);
+    }
+  }
+  renderEditorMessages();
+}
+
+/** Lines are keyed by their text, so a screen reader announces each one only when it appears. */
+function renderEditorMessages() {
+  const linesByText = new Map();
+  for (const line of [editorStatus, ...writeReports]) {
+    if (line.text !== "") {
+      linesByText.set(line.text, line);
+    }
+  }
+
+  syncChildren(byId("editor-message"), [...linesByText.values()], {
+    keyOf: line => line.text,
+    create: (parent, line) => appendElement(parent, "p", { class: line.severity }, line.text),
+  });
+}

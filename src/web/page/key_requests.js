@@ -1,0 +1,140 @@
+// The requests that read, write and delete a value.
+//
+// A user presses Delete on the key "junk", and clicks "precious" while the node is slow. Code that looked at
+// the form again after an `await` would now delete the wrong key. So an action takes its *target*,
+// `{ key, node }`, once, at the click (see `currentTarget`). Nothing in this file looks at the document.
+
+/** Later actions on a key wait for a write (write_queue.js), so no request may hang forever. */
+const KEY_REQUEST_TIMEOUT_MS = 60_000;
+
+/** The failure of a request that has certainly changed nothing. */
+class RefusalError extends Error {}
+
+/** The failure of a write that may have taken effect, for example because only its response was lost. */
+class UnknownOutcomeError extends Error {}
+
+/** Throws unless a request can name `key`. */
+function checkKey(key) {
+  if (key.encoded === "") {
+    throw new RefusalError("the key is empty");
+  }
+  if (!fitsInUrl(key.encoded)) {
+    throw new RefusalError("a browser cannot put this key in a URL; use ./run_client.sh");
+  }
+}
+
+function urlOf({ key, node }) {
+  return `${BASE_URL}${node.proxyPath}/keys/${key.encoded}`;
+}
+
+/** Returns the successful response, or null if the key has no value. Throws in any other case. */
+async function requestKey(target, { method = "GET", query = "", body } = {}) {
+  checkKey(target.key);
+
+  const signal = AbortSignal.timeout(KEY_REQUEST_TIMEOUT_MS);
+  const response = await fetch(urlOf(target) + query, { method, body, signal });
+  if (response.ok) {
+    return response;
+  }
+
+  // The proxy responds with 404 too, for a node that has left the cluster. That response has no ETag.
+  const { status } = response;
+  if (status === 404 && response.headers.has("ETag")) {
+    return null;
+  }
+
+  const reason = (await response.text()).trim() || `status ${status}`;
+  const isRefusal = status < 500 || status === 503 || status === 507;
+  throw isRefusal ? new RefusalError(reason) : new Error(reason);
+}
+
+/**
+ * Returns the value as `{ bytes, length, version, deadline }`, or null if the key has none. `bytes` is null
+ * if there are more than `bytesMax`. The deadline is by `Date.now()`, or null if the value never expires.
+ */
+async function readKey(target, bytesMax = Infinity) {
+  const requestedAt = Date.now();
+  const response = await requestKey(target);
+  if (response === null) {
+    return null;
+  }
+
+  const version = versionFromEtag(response);
+  const deadline = await findDeadline(target, response, requestedAt);
+
+  // A proxy that compresses the response leaves out its length.
+  const announcedLength = Number(response.headers.get("Content-Length"));
+  if (announcedLength > bytesMax) {
+    response.body.cancel();
+    return { bytes: null, length: announcedLength, version, deadline };
+  }
+
+  // This throws if the body is incomplete.
+  const bytes = new Uint8Array(await response.arrayBuffer());
+  return { bytes: bytes.length > bytesMax ? null : bytes, length: bytes.length, version, deadline };
+}
+
+/**
+ * The header `Ttl` is rounded up, and counts from an unknown moment between the request and the response. The
+ * key's record has the exact deadline, but by the node's clock. So believe the record as far as `Ttl` allows.
+ */
+async function findDeadline({ key, node }, response, requestedAt) {
+  if (!response.headers.has("Ttl")) {
+    return null;
+  }
+
+  const seconds = Number(response.headers.get("Ttl"));
+  const earliest = requestedAt + (seconds - 1) * 1000;
+  const latest = Date.now() + seconds * 1000;
+
+  const record = await fetchJson(node, `/records/${key.encoded}`).catch(() => null);
+  return Math.max(earliest, Math.min(record?.end_ms ?? latest, latest));
+}
+
+/** Returns the version of the key's value, or null if it has none. */
+async function readVersion(target) {
+  const response = await requestKey(target);
+  if (response === null) {
+    return null;
+  }
+
+  response.body.cancel();
+  return versionFromEtag(response);
+}
+
+/** Stores `body` until `deadline`, or forever if that is null. Returns the new version. */
+async function writeKey(target, body, deadline) {
+  const query = deadline === null ? "" : `?ttl=${secondsUntil(deadline)}`;
+  return versionFromEtag(await requestWrite(target, { method: "PUT", query, body }));
+}
+
+function deleteKey(target) {
+  return requestWrite(target, { method: "DELETE" });
+}
+
+async function requestWrite(target, options) {
+  try {
+    return await requestKey(target, options);
+  } catch (error) {
+    throw error instanceof RefusalError ? error : new UnknownOutcomeError(error.message);
+  }
+}
+
+/** Rounds up, because a node accepts only a positive number of whole seconds. */
+function secondsUntil(deadline) {
+  return Math.max(1, Math.ceil((deadline - Date.now()) / 1000));
+}
+
+function hasPassed(deadline) {
+  return deadline !== null && deadline <= Date.now();
+}
+
+/**
+ * Returns the version in a response's ETag, in the form that `versionOf` returns. The tag is 32
+ * hexadecimal digits in quotes. In Raft mode, a dot and the cluster id follow the digits.
+ */
+function versionFromEtag(response) {
+  const etag = response.headers.get("ETag") ?? "";
+  const digits = etag.split(".")[0].replace(/\W/g, "");
+  return digits.padStart(32, "0");
+}

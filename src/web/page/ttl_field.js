@@ -1,0 +1,67 @@
+// The form's field for the seconds that a value has to live. An empty field means that it never expires.
+//
+// A write replaces the expiry along with the value. Say a user loads a session with 60 seconds left, and
+// edits it for 20. Put must send neither "never" nor 60, but 40. So a *loaded* number stands for a deadline,
+// and belongs to its key. A number that the user has *edited* counts from the Put.
+
+/** The field's text when it was last loaded or stored, or null if any text counts as an edit. */
+let savedTtlText = "";
+
+/** The deadline that `savedTtlText` stands for, or null. */
+let savedDeadline = null;
+
+function showDeadline(deadline) {
+  savedDeadline = deadline;
+  savedTtlText = deadline === null ? "" : String(secondsUntil(deadline));
+  byId("ttl").value = savedTtlText;
+}
+
+function isTtlEdited() {
+  return byId("ttl").value !== savedTtlText;
+}
+
+/** Clears a loaded number, and keeps an edited one. */
+function detachTtl() {
+  const typedText = isTtlEdited() ? byId("ttl").value : "";
+  showDeadline(null);
+  byId("ttl").value = typedText;
+}
+
+/** Returns the field as it is now, for the functions below. */
+function captureTtl() {
+  return { text: byId("ttl").value, isEdited: isTtlEdited(), deadline: savedDeadline };
+}
+
+/** Returns the deadline of a value that is stored now, or null for none. Throws if the text is invalid. */
+function deadlineOf({ text, isEdited, deadline }) {
+  if (!isEdited) {
+    return deadline;
+  }
+
+  const digits = text.trim();
+  if (digits === "") {
+    return null;
+  }
+  if (!/^\d+$/.test(digits) || Number(digits) === 0) {
+    throw new Error("the seconds to live must be a whole number above 0, or empty for no expiry");
+  }
+  return Date.now() + Number(digits) * 1000;
+}
+
+/** Notes that `ttl` has been stored as `deadline`. What the user has typed since then remains an edit. */
+function markTtlStored(ttl, deadline) {
+  if (byId("ttl").value === ttl.text) {
+    showDeadline(deadline);
+  } else {
+    savedTtlText = null;
+  }
+}
+
+function initTtlField() {
+  // Typing 60 over a loaded 60 is an edit too: it asks for a new minute.
+  byId("ttl").addEventListener("input", () => {
+    if (savedDeadline !== null) {
+      savedTtlText = null;
+    }
+  });
+}

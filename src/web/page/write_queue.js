@@ -1,0 +1,52 @@
+// Runs the page's writes, in the order of their clicks for each key.
+//
+// Delete reads the value before it deletes. If that read is slow, a Put that is pressed later could overtake
+// the delete, and be deleted too. So a write waits for the earlier writes of its key, and so does Get.
+// Different keys never wait for each other.
+//
+// Every write is shown from its click until it ends, and a failure is reported with its key.
+
+/** The kinds of write, with the words for one that is running, has succeeded, and has failed. */
+const STORE = { running: "Storing", done: "Stored", failed: "Could not store" };
+const DELETE = { running: "Deleting", done: "Deleted", failed: "Could not delete" };
+const RESTORE = { running: "Restoring", done: "Restored", failed: "Could not restore" };
+
+/** The writes that have not ended, oldest first, as `{ kind, target, ended }`. */
+const pendingWrites = new Set();
+
+function lastPendingWrite(key) {
+  return [...pendingWrites].findLast(write => isSameKey(write.target.key, key));
+}
+
+/** Whether a click would only repeat the write that the user is waiting for. */
+function repeatsPendingWrite(kind, target) {
+  const last = lastPendingWrite(target.key);
+  return last?.kind === kind && last.target.node === target.node;
+}
+
+/** Calls the async function `perform` when it is its turn. Returns a promise of what it threw, or of null. */
+function enqueueWrite(kind, target, perform) {
+  const write = { kind, target };
+  write.ended = runWriteAfter(lastPendingWrite(target.key), write, perform);
+  pendingWrites.add(write);
+  return write.ended;
+}
+
+async function runWriteAfter(previousWrite, write, perform) {
+  const { kind, target } = write;
+  const report = startReport(kind, target.key);
+  await previousWrite?.ended;
+
+  let failure = null;
+  try {
+    await perform();
+  } catch (error) {
+    failure = error;
+  }
+
+  pendingWrites.delete(write);
+  finishReport(report, failure);
+  reloadKeyList();
+  refreshInspector();
+  return failure;
+}

@@ -1,0 +1,70 @@
+// Runs in a node's page, for editor_page.rs. It stands between the page and the network, and answers the
+// page's questions.
+
+const realFetch = window.fetch;
+const realLoadValue = window.loadValue;
+
+/** The request to hold back, as `{ method, outcome }`, or null. */
+let nextHold = null;
+
+let runningLoadCount = 0;
+
+window.holdNext = (method, outcome) => {
+  nextHold = { method, outcome };
+  window.release = null;
+};
+
+window.fetch = async (url, options) => {
+  const isHeld = url.includes("/keys/") && (options?.method ?? "GET") === nextHold?.method;
+  if (!isHeld) {
+    return realFetch(url, options);
+  }
+
+  const { outcome } = nextHold;
+  nextHold = null;
+  const refusal = new Response("no leader", { status: 503 });
+  const response = outcome === "fails" ? refusal : await realFetch(url, options);
+
+  await new Promise(resolve => {
+    window.release = resolve;
+  });
+  if (outcome === "is lost") {
+    throw new Error("the connection broke");
+  }
+  return response;
+};
+
+// An obsolete read should leave no trace in the document, so only this count shows when it has ended.
+window.loadValue = async target => {
+  runningLoadCount += 1;
+  await realLoadValue(target);
+  runningLoadCount -= 1;
+};
+
+window.isIdle = () => runningLoadCount === 0 && pendingWrites.size === 0;
+
+window.questions = [];
+window.agreesTo = [];
+window.confirm = question => {
+  window.questions.push(question);
+  return window.agreesTo.some(words => question.includes(words));
+};
+
+/** Like a user, this cannot change a field that is read-only. */
+window.enter = (id, text) => {
+  const field = byId(id);
+  if (!field.readOnly) {
+    field.value = text;
+    field.dispatchEvent(new Event("input"));
+  }
+};
+
+window.chooseOtherNode = () => {
+  byId("node-select").value = idOf(nodes.find(node => node !== selectedNode()));
+  byId("node-select").dispatchEvent(new Event("change"));
+};
+
+window.advanceClock = seconds => {
+  const previousNow = Date.now;
+  Date.now = () => previousNow() + seconds * 1000;
+};

@@ -1,0 +1,117 @@
+//! Drives the editor of a node's page, and holds back its responses. See also `editor_page.js`.
+//!
+//! The cluster has two nodes whose link is cut, so their data shows where each write has gone.
+//! Clicks and typing come from a script, which is many times faster than WebDriver's mouse.
+
+use crate::common::browser::Browser;
+use crate::common::{FAULT_INJECTION, Node, RawConnection, start_in_memory, wait_until};
+
+pub struct EditorPage {
+    pub browser: Browser,
+    /// A connection to the node that serves the page.
+    pub local: RawConnection,
+    /// A connection to the other node.
+    pub remote: RawConnection,
+    nodes: [Node; 2],
+}
+
+impl EditorPage {
+    pub fn start() -> Option<EditorPage> {
+        let browser = Browser::start()?;
+        let nodes = start_in_memory::<2>(&[FAULT_INJECTION]);
+        for node in &nodes {
+            node.set_partitioned(true);
+        }
+        Some(EditorPage { browser, local: nodes[0].connect(), remote: nodes[1].connect(), nodes })
+    }
+
+    /// Gives both nodes the values `k=old` and `other=safe`, and shows `k` on a fresh page.
+    pub fn reset(&mut self) {
+        self.local.check("MSET k old other safe -> +OK");
+        self.remote.check("MSET k old other safe -> +OK");
+
+        self.browser.open(self.nodes[0].port);
+        self.browser.run(include_str!("editor_page.js"));
+        wait_until("the page shows both nodes and the keys", || {
+            // The page itself would poll the second node only after a second.
+            let script = "for (const node of nodes) { pollNode(node); }
+                          return byId('node-select').length === 2 && keyList.keys.length > 0;";
+            self.browser.run(script) == true
+        });
+        self.load("k");
+    }
+
+    /// Clicks a key in the list, without waiting for its value.
+    pub fn choose(&self, key: &str) {
+        let button = format!("document.querySelector('#keys [data-key={key}] button')");
+        self.browser.wait_until(&format!("{button} !== null"));
+        self.browser.run(&format!("{button}.click()"));
+    }
+
+    pub fn load(&self, key: &str) {
+        self.choose(key);
+        self.wait_until_idle();
+    }
+
+    pub fn click(&self, id: &str) {
+        self.browser.run(&format!("byId('{id}').click()"));
+    }
+
+    /// Clicks a button, and waits until its action has ended.
+    pub fn press(&self, id: &str) {
+        self.click(id);
+        self.wait_until_idle();
+    }
+
+    /// Clicks a button, and holds back the response to its first request with `method`. That
+    /// request `succeeds`, or `fails` without an effect, or has its effect and then `is lost`.
+    pub fn click_and_hold(&self, id: &str, method: &str, outcome: &str) {
+        self.browser.run(&format!("holdNext('{method}', '{outcome}')"));
+        self.click(id);
+        self.browser.wait_until("window.release !== null");
+    }
+
+    /// Delivers the response, and waits until all actions have ended.
+    pub fn release(&self) {
+        self.browser.run("window.release()");
+        self.wait_until_idle();
+    }
+
+    fn wait_until_idle(&self) {
+        self.browser.wait_until("isIdle()");
+    }
+
+    pub fn enter(&self, id: &str, text: &str) {
+        self.browser.run(&format!("enter('{id}', {text:?})"));
+    }
+
+    pub fn field(&self, id: &str) -> String {
+        self.string(&format!("byId('{id}').value"))
+    }
+
+    pub fn messages(&self) -> String {
+        self.browser.text("#editor-message")
+    }
+
+    /// Returns the keys that the Undo buttons name, with commas between them.
+    pub fn undo_keys(&self) -> String {
+        self.string(
+            "[...document.querySelectorAll('.undo:not([hidden])')]
+                .map(button => button.textContent.match(/“(.*)”/)[1]).join()",
+        )
+    }
+
+    /// From now on, answers yes to a question that has these words. The default is no.
+    pub fn agree_to(&self, words: &str) {
+        self.browser.run(&format!("agreesTo.push({words:?})"));
+    }
+
+    /// Returns the questions that the page has asked since the last call.
+    pub fn take_questions(&self) -> String {
+        self.string("questions.splice(0).join()")
+    }
+
+    fn string(&self, expression: &str) -> String {
+        self.browser.eval(expression).as_str().expect(expression).to_string()
+    }
+}

@@ -1,0 +1,132 @@
+//! An action of the editor applies to the key and the node that were chosen at its click, whatever
+//! the user does while a response is late.
+//!
+//! Each case clicks a button for the key `k`, whose value is `old`, and holds back one response.
+//! Meanwhile, the user chooses another key or node, types `typed`, or clicks again. Before Put, the
+//! user has typed `new`, and before Undo, `k` has been deleted.
+
+use super::editor_page::EditorPage;
+use crate::common::{assert_has, assert_like, split_args, transcript_steps};
+
+/// The results are the value of `k` on the chosen node, the form, and the key that Undo offers.
+/// After a change of node, a form without unsaved text may follow that node, so `…` is any value.
+const CASES: &str = "
+    # button request outcome   meanwhile -> stored form        undo
+    get      GET     succeeds  key       -> old    other=safe  -
+    get      GET     succeeds  node      -> old    k=…         -
+    get      GET     succeeds  typing    -> old    k=old       -
+    get      GET     succeeds  click     -> old    k=old       -
+    get      GET     fails     key       -> old    other=safe  -
+    get      GET     fails     node      -> old    k=…         -
+    get      GET     fails     typing    -> old    k=          -
+    get      GET     fails     click     -> old    k=old       -
+
+    put      PUT     succeeds  key       -> new    other=safe  -
+    put      PUT     succeeds  node      -> new    k=…         -
+    put      PUT     succeeds  typing    -> new    k=typed     -
+    put      PUT     succeeds  click     -> new    k=new       -
+    put      PUT     fails     key       -> old    other=safe  -
+    put      PUT     fails     node      -> old    k=new       -
+    put      PUT     fails     typing    -> old    k=typed     -
+    put      PUT     fails     click     -> new    k=new       -
+
+    delete   GET     succeeds  key       -> nil    other=safe  k
+    delete   GET     succeeds  node      -> nil    k=…         k
+    delete   GET     succeeds  typing    -> nil    k=typed     k
+    delete   GET     succeeds  click     -> nil    k=          k
+    delete   GET     fails     key       -> old    other=safe  -
+    delete   GET     fails     node      -> old    k=…         -
+    delete   GET     fails     typing    -> old    k=typed     -
+    delete   GET     fails     click     -> old    k=old       -
+
+    delete   DELETE  succeeds  key       -> nil    other=safe  k
+    delete   DELETE  succeeds  node      -> nil    k=…         k
+    delete   DELETE  succeeds  typing    -> nil    k=typed     k
+    delete   DELETE  succeeds  click     -> nil    k=          k
+    delete   DELETE  fails     key       -> old    other=safe  -
+    delete   DELETE  fails     node      -> old    k=…         -
+    delete   DELETE  fails     typing    -> old    k=typed     -
+    delete   DELETE  fails     click     -> old    k=old       -
+
+    undo     GET     succeeds  key       -> old    other=safe  -
+    undo     GET     succeeds  node      -> old    k=…         -
+    undo     GET     succeeds  typing    -> old    k=typed     -
+    undo     GET     succeeds  click     -> old    k=old       -
+    undo     GET     fails     key       -> nil    other=safe  k
+    undo     GET     fails     node      -> nil    k=…         k
+    undo     GET     fails     typing    -> nil    k=typed     k
+    undo     GET     fails     click     -> nil    k=          k
+
+    undo     PUT     succeeds  key       -> old    other=safe  -
+    undo     PUT     succeeds  node      -> old    k=…         -
+    undo     PUT     succeeds  typing    -> old    k=typed     -
+    undo     PUT     succeeds  click     -> old    k=old       -
+    undo     PUT     fails     key       -> nil    other=safe  k
+    undo     PUT     fails     node      -> nil    k=…         k
+    undo     PUT     fails     typing    -> nil    k=typed     k
+    undo     PUT     fails     click     -> nil    k=          k
+";
+
+#[test]
+#[ignore = "drives a browser"]
+fn a_late_response_changes_only_what_was_chosen_at_the_click() {
+    let Some(mut page) = EditorPage::start() else { return };
+
+    for (case, expected) in transcript_steps(CASES) {
+        // The output of a failed test ends with its case.
+        println!("{case}");
+        let [button, method, outcome, meanwhile] = split_args(case)[..] else { panic!("{case}") };
+        prepare(&mut page, button);
+        let remote_data = page.remote.query("MGET k other");
+
+        page.click_and_hold(button, method, outcome);
+        assert_has(page.messages(), "ing “k” …");
+        act_meanwhile(&page, meanwhile, button);
+        page.release();
+
+        assert_like(describe_result(&mut page), split_args(expected).join(" "));
+        page.local.expect_value("other", "safe");
+        assert_eq!(page.remote.query("MGET k other"), remote_data);
+
+        let messages = page.messages();
+        let has_write_failed = outcome == "fails" && button != "get";
+        assert_eq!(messages.contains("“k”: no leader"), has_write_failed, "{messages}");
+        if meanwhile == "typing" && button != "get" {
+            assert_eq!(page.browser.eval("isDirty()"), true, "the typed text counts as unsaved");
+        }
+    }
+}
+
+fn prepare(page: &mut EditorPage, button: &str) {
+    page.reset();
+    page.agree_to("Discard them?");
+
+    if button == "put" {
+        page.enter("value", "new");
+    } else if button == "undo" {
+        page.press("delete");
+        page.remote.check("DEL k -> :1");
+    }
+}
+
+fn act_meanwhile(page: &EditorPage, action: &str, button: &str) {
+    match action {
+        "key" => {
+            page.choose("other");
+            page.browser.wait_for_value("safe");
+        }
+        "node" => {
+            page.browser.run("chooseOtherNode()");
+        }
+        "typing" => page.enter("value", "typed"),
+        "click" => page.click(button),
+        _ => panic!("unknown action: {action}"),
+    }
+}
+
+fn describe_result(page: &mut EditorPage) -> String {
+    let stored = page.local.query("GET k").replace('\'', "");
+    let undo_keys = page.undo_keys();
+    let undo = if undo_keys.is_empty() { "-" } else { &undo_keys };
+    format!("{stored} {}={} {undo}", page.field("name"), page.field("value"))
+}

@@ -1,0 +1,216 @@
+//! The editor of a node's page loses no deleted value, no expiry and no typed text.
+//!
+//! Starting a browser takes longer than any of the checks, so they share one. They move the page's
+//! clock instead of waiting for a deadline.
+
+use super::editor_page::EditorPage;
+use crate::common::{WAIT_TIMEOUT, assert_has, assert_like};
+
+#[test]
+#[ignore = "drives a browser"]
+fn no_deleted_value_expiry_or_typed_text_is_lost() {
+    let Some(mut page) = EditorPage::start() else { return };
+
+    for check in [
+        check_that_the_copy_lasts_until_another_value_is_deleted,
+        check_that_delete_asks_if_it_gets_no_copy,
+        check_that_an_unknown_outcome_keeps_both_copies,
+        check_that_overlapping_deletes_keep_both_copies,
+        check_that_undo_restores_only_a_missing_key_on_the_selected_node,
+        check_that_undo_keeps_the_deadline,
+        check_that_put_does_not_overtake_delete,
+        check_that_put_keeps_the_deadline,
+        check_that_only_a_loaded_ttl_belongs_to_its_key,
+        check_that_an_invalid_ttl_stores_nothing,
+        check_that_a_warning_is_announced_once,
+        // This comes last, because an experiment heals the link.
+        check_that_an_experiment_keeps_typed_text,
+    ] {
+        page.reset();
+        check(&mut page);
+    }
+}
+
+fn check_that_the_copy_lasts_until_another_value_is_deleted(page: &mut EditorPage) {
+    page.press("delete");
+    page.press("delete");
+    page.enter("name", "missing");
+    page.press("delete");
+
+    page.load("other");
+    page.click_and_hold("delete", "DELETE", "fails");
+    page.release();
+    assert_eq!(page.undo_keys(), "k");
+
+    page.press("delete");
+    assert_eq!(page.undo_keys(), "other");
+    assert_eq!(page.take_questions(), "");
+}
+
+fn check_that_delete_asks_if_it_gets_no_copy(page: &mut EditorPage) {
+    page.agree_to("Delete it anyway?");
+
+    page.click_and_hold("delete", "GET", "fails");
+    page.choose("other");
+    page.release();
+
+    assert_like(page.take_questions(), "“k” could not be read…");
+    page.local.check("MGET k other -> [nil, 'safe']");
+}
+
+fn check_that_an_unknown_outcome_keeps_both_copies(page: &mut EditorPage) {
+    page.press("delete");
+    page.load("other");
+    page.click_and_hold("delete", "DELETE", "is lost");
+    page.release();
+    assert_has(page.messages(), "Deleting “other” may have failed");
+
+    page.press("undo");
+    page.press("undo");
+    page.local.check("MGET k other -> ['old', 'safe']");
+}
+
+fn check_that_overlapping_deletes_keep_both_copies(page: &mut EditorPage) {
+    page.click_and_hold("delete", "DELETE", "succeeds");
+    page.choose("other");
+    page.click("delete");
+    page.browser.wait_until("!byId('undo').hidden");
+    page.release();
+
+    assert_eq!(page.undo_keys(), "k,other");
+}
+
+fn check_that_undo_restores_only_a_missing_key_on_the_selected_node(page: &mut EditorPage) {
+    page.press("delete");
+    page.local.set("k", "theirs");
+    page.press("get");
+    page.press("undo");
+    assert_has(page.messages(), "Could not restore “k”: the key has a new value");
+
+    page.remote.check("DEL k -> :1");
+    page.browser.run("chooseOtherNode()");
+    page.press("undo");
+    page.remote.expect_value("k", "old");
+    page.local.expect_value("k", "theirs");
+}
+
+fn check_that_undo_keeps_the_deadline(page: &mut EditorPage) {
+    page.local.check("SET k old EX 1000 -> +OK");
+    page.press("get");
+
+    // The time for which the response is on its way counts too.
+    page.click_and_hold("delete", "GET", "succeeds");
+    page.browser.run("advanceClock(400)");
+    page.release();
+    page.press("undo");
+    assert_ttl_was_set_to(page, 600);
+
+    page.press("delete");
+    assert_asks_after_the_deadline(page, "undo");
+}
+
+fn check_that_put_does_not_overtake_delete(page: &mut EditorPage) {
+    page.click_and_hold("delete", "GET", "succeeds");
+    page.enter("value", "new");
+    page.click("put");
+    page.release();
+
+    page.local.expect_value("k", "new");
+    assert_eq!(page.field("value"), "new");
+}
+
+fn check_that_put_keeps_the_deadline(page: &mut EditorPage) {
+    page.local.check("SET k old EX 1000 -> +OK");
+    page.press("get");
+
+    page.enter("value", "new");
+    page.browser.run("advanceClock(400)");
+    page.press("put");
+    assert_ttl_was_set_to(page, 600);
+
+    // Typing the same number again starts the time afresh.
+    page.browser.run("advanceClock(400)");
+    page.enter("ttl", &page.field("ttl"));
+    page.press("put");
+    assert_ttl_was_set_to(page, 600);
+
+    page.enter("value", "newer");
+    assert_asks_after_the_deadline(page, "put");
+}
+
+fn check_that_only_a_loaded_ttl_belongs_to_its_key(page: &mut EditorPage) {
+    page.local.check("SET k old EX 1000 -> +OK");
+    page.press("get");
+    assert_ne!(page.field("ttl"), "");
+    page.enter("name", "k2");
+    assert_eq!(page.field("ttl"), "");
+
+    page.click_and_hold("put", "PUT", "succeeds");
+    page.enter("ttl", "500");
+    page.release();
+    page.local.check("TTL k2 -> :-1");
+
+    page.enter("name", "k3");
+    page.load("other");
+    assert_has(page.take_questions(), "Discard them?");
+    assert_eq!(page.field("ttl"), "500");
+}
+
+fn check_that_an_invalid_ttl_stores_nothing(page: &mut EditorPage) {
+    page.enter("value", "new");
+
+    for ttl in ["0", "-1", "1.5", "1e3", "soon", "5&ttl=6", &"9".repeat(20), &"9".repeat(400)] {
+        page.enter("ttl", ttl);
+        page.press("put");
+        assert_like(page.messages(), "Could not store “k”: …");
+        page.local.expect_value("k", "old");
+    }
+}
+
+fn check_that_a_warning_is_announced_once(page: &mut EditorPage) {
+    page.enter("value", "mine");
+    page.local.set("k", "theirs");
+
+    page.browser.wait_for_text("#editor-message", "The key has changed since you read it.");
+    page.browser.assert_redrawing_announces_nothing();
+}
+
+fn check_that_an_experiment_keeps_typed_text(page: &mut EditorPage) {
+    // The healed link may change `k`, and the form takes no text while it reloads a value.
+    page.click("new");
+    page.agree_to("Discard them?");
+    page.browser.wait_for_text("#conflict-experiment", "Conflict experiment");
+    page.click("conflict-experiment");
+
+    page.click_and_hold("experiment-run", "PUT", "succeeds");
+    page.enter("value", "typed");
+    page.release();
+    assert_eq!(page.field("value"), "typed");
+
+    page.press("experiment-run");
+    assert_eq!(page.field("name"), "colour");
+}
+
+/// Lets the deadline of `k` pass, and presses `button` twice: to refuse, and to agree.
+#[track_caller]
+fn assert_asks_after_the_deadline(page: &mut EditorPage, button: &str) {
+    let value_before = page.local.query("GET k");
+    page.browser.run("advanceClock(1000)");
+
+    page.press(button);
+    assert_has(page.take_questions(), "“k” has run out");
+    assert_eq!(page.local.query("GET k"), value_before);
+
+    page.agree_to("has run out");
+    page.press(button);
+    page.local.check("TTL k -> :-1");
+}
+
+#[track_caller]
+fn assert_ttl_was_set_to(page: &mut EditorPage, seconds: u64) {
+    let reply = page.local.query("TTL k");
+    let remaining: u64 = reply.trim_start_matches(':').parse().expect("the key expires");
+
+    let expected = seconds - WAIT_TIMEOUT.as_secs()..=seconds;
+    assert!(expected.contains(&remaining), "{remaining} s remain, instead of {seconds}");
+}
