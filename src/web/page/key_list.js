@@ -9,8 +9,9 @@ const KEYS_PER_PAGE = 100;
 /** No further request is sent once this many keys have been fetched. */
 const KEYS_FETCHED_MAX = 5000;
 
-/** A list with more keys than this is reloaded only after an action of the user, not periodically. */
-const KEYS_POLLED_MAX = 1000;
+/** A longer list takes several requests, so it is reloaded less often. */
+const SHORT_LIST_KEYS_MAX = 1000;
+const LONG_LIST_INTERVAL_MS = 10_000;
 
 const keyList = {
   // The sorted keys, as returned by `parseKey`.
@@ -21,6 +22,9 @@ const keyList = {
   pageStart: 0,
   // Counts the reloads, so that a reload can tell that a newer one has started.
   generation: 0,
+  // When the last reload started, by `performance.now()`, and whether it has failed.
+  requestedAt: 0,
+  isOutdated: false,
 };
 
 /**
@@ -61,18 +65,26 @@ function binaryKeyLabel(encoded) {
   });
 }
 
-/** Fetches the selected node's keys and shows them. If a request fails, the old list stays. */
+/** Fetches the selected node's keys and shows them. If a request fails, the old list stays, and says so. */
 async function reloadKeyList() {
   keyList.generation += 1;
   const generation = keyList.generation;
+  const node = selectedNode();
+  const prefix = byId("prefix").value;
+  keyList.requestedAt = performance.now();
 
   // As with `SCAN`, the cursor starts at 0 and is 0 again after the last key.
   const keys = [];
   let cursor = 0;
   do {
-    const query = new URLSearchParams({ prefix: byId("prefix").value, cursor, count: KEYS_PER_REQUEST });
-    const reply = await fetchJson(selectedNode(), `/keys?stale&${query}`).catch(() => null);
-    if (reply === null || generation !== keyList.generation) {
+    const query = new URLSearchParams({ prefix, cursor, count: KEYS_PER_REQUEST });
+    const reply = await fetchJson(node, `/keys?stale&${query}`).catch(() => null);
+    if (generation !== keyList.generation) {
+      return;
+    }
+    if (reply === null) {
+      keyList.isOutdated = true;
+      renderKeyList();
       return;
     }
 
@@ -86,6 +98,7 @@ async function reloadKeyList() {
   keys.sort((a, b) => compareStrings(a.label, b.label) || compareStrings(a.encoded, b.encoded));
   keyList.keys = keys;
   keyList.isComplete = cursor === 0;
+  keyList.isOutdated = false;
   renderKeyList();
 }
 
@@ -97,9 +110,11 @@ function compareStrings(a, b) {
   return a < b ? -1 : 1;
 }
 
-/** Reloads the list periodically for as long as the page is open, except while it is long. */
+/** Reloads the list periodically for as long as the page is open. */
 async function pollKeyList() {
-  if (keyList.keys.length <= KEYS_POLLED_MAX) {
+  const isShort = keyList.keys.length <= SHORT_LIST_KEYS_MAX;
+  const isDue = performance.now() - keyList.requestedAt >= LONG_LIST_INTERVAL_MS;
+  if (isShort || isDue) {
     await reloadKeyList();
   }
   setTimeout(pollKeyList, POLL_INTERVAL_MS);
@@ -114,18 +129,34 @@ function renderKeyList() {
   const end = Math.min(start + KEYS_PER_PAGE, keys.length);
   keyList.pageStart = start;
 
+  const focused = document.activeElement;
+  const focusedRow = [...byId("keys").children].indexOf(focused.parentElement);
+
   syncChildren(byId("keys"), keys.slice(start, end), {
     keyOf: key => key.encoded,
     create: createKeyItem,
     update: updateKeyItem,
   });
-  setText(byId("key-range"), describeKeyRange(start, end));
+  const warning = keyList.isOutdated ? " (could not be refreshed)" : "";
+  setText(byId("key-range"), describeKeyRange(start, end) + warning);
 
   const fitsOnOnePage = keys.length <= KEYS_PER_PAGE;
   byId("previous-page").hidden = fitsOnOnePage;
   byId("previous-page").disabled = start === 0;
   byId("next-page").hidden = fitsOnOnePage;
   byId("next-page").disabled = end === keys.length;
+
+  const isUnusable = focused.matches(":is(#previous-page, #next-page):disabled");
+  if (!focused.isConnected || isUnusable) {
+    focusKeyNear(focusedRow);
+  }
+}
+
+/** Keeps the keyboard focus in the list when the button that had it is gone. */
+function focusKeyNear(row) {
+  const buttons = byId("keys").querySelectorAll("button");
+  const nearest = buttons[Math.max(0, Math.min(row, buttons.length - 1))];
+  (nearest ?? byId("keys")).focus({ preventScroll: true });
 }
 
 function createKeyItem(parent, key) {
@@ -148,8 +179,7 @@ function describeKeyRange(start, end) {
 
   let total = formatCount(keyCount, "key");
   if (!keyList.isComplete) {
-    const storedCount = selectedNode().status.db_keys;
-    total = `${formatNumber(keyCount)} of ${formatNumber(storedCount)} keys; filter by prefix for more`;
+    total = `a sample of ${total}; filter by prefix for more`;
   }
 
   if (keyCount <= KEYS_PER_PAGE) {

@@ -5,7 +5,8 @@ use serde_json::json;
 use crate::common::awkward_keys::{DECEPTIVE_KEYS, READABLE_KEYS};
 use crate::common::browser::Browser;
 use crate::common::{
-    RawConnection, Server, assert_has, assert_like, kvstore, run, start_and_connect,
+    RawConnection, Server, assert_has, assert_like, kvstore, put_all, run, start_and_connect,
+    wait_for_text,
 };
 
 /// Starting a browser takes longer than any of the checks, so they share one.
@@ -22,6 +23,8 @@ fn awkward_names_keys_and_times_are_shown_truly_in_ci() {
     check_that_escaped_keys_can_be_pasted_at_the_prompt(&browser, &server);
     check_that_another_day_has_its_date(&browser, &mut connection);
     check_that_long_keys_do_no_harm(&browser, &mut connection);
+    check_that_the_focus_survives_a_refresh(&browser, &mut connection);
+    check_that_a_long_list_is_a_sample_and_is_refreshed(&browser, &server);
 }
 
 fn check_that_only_hidden_characters_are_escaped(browser: &Browser) {
@@ -91,6 +94,30 @@ fn check_that_long_keys_do_no_harm(browser: &Browser, connection: &mut RawConnec
         assert!(page_size(browser, "scrollHeight") <= height + GROWTH_PIXELS_MAX);
     }
     assert_has(browser.text("#editor-message"), "use ./run_client.sh");
+}
+
+fn check_that_the_focus_survives_a_refresh(browser: &Browser, connection: &mut RawConnection) {
+    connection.check("FLUSHALL; MSET a 1 b 2 c 3 -> +OK; +OK");
+    browser.wait_for_text("#keys", "abc");
+    browser.run("document.querySelector('#keys [data-key=b] button').focus()");
+
+    for (deleted, listed, focused) in [("a", "bc", "b"), ("b", "c", "c")] {
+        connection.check(&format!("DEL {deleted} -> :1"));
+        browser.wait_for_text("#keys", listed);
+        assert_eq!(browser.text(":focus"), focused);
+    }
+}
+
+fn check_that_a_long_list_is_a_sample_and_is_refreshed(browser: &Browser, server: &Server) {
+    // More than the page fetches.
+    const KEY_COUNT: usize = 7_000;
+
+    put_all(server, (0..KEY_COUNT).map(|i| format!("key{i} v")));
+    browser.eval("reloadKeyList()");
+    wait_for_text("of a sample of", || browser.text("#key-range"));
+
+    server.connect().check("FLUSHALL -> +OK");
+    browser.wait_for_text("#key-range", "no keys");
 }
 
 /// Returns the text with which the list of keys would show `key`.

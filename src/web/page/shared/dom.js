@@ -58,9 +58,17 @@ function setAddressText(element, address) {
  * click if a button were replaced between the press and the release.
  */
 function syncChildren(parent, items, { keyOf, create, update }) {
+  // A child that is moved loses the focus, and is announced again in a live region. Removing the obsolete
+  // children first lets the others stay where they are.
+  const wantedKeys = new Set(items.map(item => String(keyOf(item))));
   const unusedChildren = new Map();
-  for (const child of parent.children) {
-    unusedChildren.set(child.dataset.key, child);
+  for (const child of [...parent.children]) {
+    const { key } = child.dataset;
+    if (wantedKeys.has(key) && !unusedChildren.has(key)) {
+      unusedChildren.set(key, child);
+    } else {
+      child.remove();
+    }
   }
 
   for (const [index, item] of items.entries()) {
@@ -74,11 +82,6 @@ function syncChildren(parent, items, { keyOf, create, update }) {
       parent.insertBefore(child, childAtIndex);
     }
     update?.(child, item);
-  }
-
-  // The children of items that are gone have been pushed to the end.
-  while (parent.children.length > items.length) {
-    parent.lastElementChild.remove();
   }
 }
 
