@@ -68,9 +68,11 @@ async function pollCluster() {
 
 /** Sends one of the user's actions to the supervisor. If it fails, shows the error and returns false. */
 async function act(path) {
+  // If a success cleared the alert, a late one would hide the failure of another action.
+  setText(byId("alert"), "");
+
   try {
     await sendRequest(path, "POST");
-    setText(byId("alert"), "");
     return true;
   } catch (error) {
     setText(byId("alert"), `That did not work: ${error.message}`);
@@ -95,8 +97,9 @@ function actOnLink(port, otherPort, action) {
   return changeFaults(`/links/${port}/${otherPort}/${action}`);
 }
 
-function actOnAllLinks(port, action) {
-  return Promise.all(otherNodes(port).map(other => actOnLink(port, other.port, action)));
+async function actOnAllLinks(port, action) {
+  const results = await Promise.all(otherNodes(port).map(other => actOnLink(port, other.port, action)));
+  return results.every(hasSucceeded => hasSucceeded);
 }
 
 /** `action` is "pause" or "resume". */

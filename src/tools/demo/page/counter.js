@@ -90,14 +90,24 @@ async function sendOneWrite(port) {
   if (writeRequestedAtUs !== null) {
     return;
   }
-  writeRequestedAtUs = cluster.now_us;
+  const requestedAtUs = cluster.now_us;
+  writeRequestedAtUs = requestedAtUs;
   scrollToResult();
 
-  await actOnClients("pause");
-  const isSent = await act(`/clients/write/${port}`);
-  if (!isSent) {
-    writeRequestedAtUs = null;
+  const arePaused = await actOnClients("pause");
+  if (writeRequestedAtUs !== requestedAtUs) {
+    return;
   }
+
+  const isSent = arePaused && await act(`/clients/write/${port}`);
+  if (!isSent && writeRequestedAtUs === requestedAtUs) {
+    forgetRequestedWrite();
+  }
+}
+
+/** Stops waiting for the write, so that its replay cannot cover a lab that the viewer opens meanwhile. */
+function forgetRequestedWrite() {
+  writeRequestedAtUs = null;
 }
 
 /** Starts the replay of the viewer's write, as soon as the supervisor has sent it. */

@@ -70,12 +70,17 @@ function findCrashLabStage({ port, crash, missed }) {
   };
 }
 
+/** Stops at a step that fails, so that its error stays on the screen. */
 async function giveHeadStart(port, partner) {
-  if (!isDown(partner)) {
-    await actOnNode(partner.port, "kill");
+  const isPartnerDown = isDown(partner) || await actOnNode(partner.port, "kill");
+  if (!isPartnerDown) {
+    return;
   }
-  await actOnAllLinks(port, "heal");
-  await actOnNode(partner.port, "restart");
+
+  const isHealed = await actOnAllLinks(port, "heal");
+  if (isHealed) {
+    await actOnNode(partner.port, "restart");
+  }
 }
 
 function fallingBehindView(port) {

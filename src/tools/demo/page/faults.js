@@ -123,10 +123,12 @@ function describeRepair() {
 }
 
 function repairEverything() {
+  const requests = [];
   for (const node of cluster.nodes.filter(isDownOrPaused)) {
-    actOnNode(node.port, isDown(node) ? "restart" : "resume");
+    requests.push(actOnNode(node.port, isDown(node) ? "restart" : "resume"));
   }
   for (const [port, otherPort] of cluster.cuts) {
-    actOnLink(port, otherPort, "heal");
+    requests.push(actOnLink(port, otherPort, "heal"));
   }
+  return Promise.all(requests);
 }

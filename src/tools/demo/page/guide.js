@@ -35,6 +35,7 @@ function resetGuide() {
   isSummaryOpen = false;
   openedAtUs = cluster.now_us;
   returnToPresent();
+  forgetRequestedWrite();
   unpinLogs();
 }
 
@@ -307,13 +308,10 @@ function handleIntroductionKey(event) {
 }
 
 function questionView() {
-  const { lab, port } = labRun;
+  const run = labRun;
+  const { lab, port } = run;
   const labs = availableLabs();
 
-  const injectFault = async () => {
-    await actOnClients("resume");
-    await (lab.fault === "cut" ? actOnAllLinks(port, lab.fault) : actOnNode(port, lab.fault));
-  };
   return {
     label: labs.length > 1 ? `Lab ${labs.indexOf(lab) + 1} of ${labs.length}` : "Eventual mode",
     title: lab.name,
@@ -322,8 +320,20 @@ function questionView() {
     question: lab.question,
     guesses: lab.guesses,
     button: lab.button(port),
-    action: injectFault,
+    action: () => injectFault(run, port),
   };
+}
+
+async function injectFault(run, port) {
+  const areClientsWriting = await actOnClients("resume");
+
+  // The viewer may have opened another lab meanwhile, which needs a whole cluster.
+  if (!areClientsWriting || run !== labRun) {
+    return;
+  }
+
+  const { fault } = run.lab;
+  await (fault === "cut" ? actOnAllLinks(port, fault) : actOnNode(port, fault));
 }
 
 function verdictView() {

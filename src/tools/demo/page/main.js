@@ -1,7 +1,7 @@
 // The entry point of the demo's script. Start reading here.
 //
-// The page polls the supervisor, and draws what the nodes have reported to it. A button changes nothing
-// on the page: it sends a request, and the effect appears with a later poll.
+// The page polls the supervisor, and draws what the nodes have reported to it. A button only sends a
+// request, and looks busy meanwhile. The effect appears with a later poll.
 //
 //   cluster.js, faults.js        the model: the nodes' reports, the events, and what is broken
 //   nodes.js, legend.js          each node's card, and what the marks mean

@@ -213,6 +213,31 @@ fn the_second_click_of_a_double_click_does_not_undo_the_first() {
     assert_eq!(requests, json!([]));
 }
 
+/// Both buttons send two requests. The second would disturb a lab that was opened in between.
+#[test]
+#[ignore = "drives a browser"]
+fn a_slow_action_looks_busy_and_ends_with_its_lab() {
+    let Some((browser, _demo)) = open_demo_page("") else { return };
+
+    for button in ["guide-action", "send-write"] {
+        browser.click("#hang-lab");
+        browser.wait_for_text("#guide-action", "Pause the leader");
+
+        let result = browser.run(&format!(
+            "const paths = [];
+             act = async path => {{ paths.push(path); return true; }};
+
+             const ended = byId('{button}').onclick(new MouseEvent('click'));
+             const busy = byId('{button}').ariaBusy;
+             byId('partition-lab').click();
+             paths.length = 0;
+             return ended.then(() => ({{ busy, paths }}));"
+        ));
+
+        assert_eq!(result, json!({ "busy": "true", "paths": [] }), "{button}");
+    }
+}
+
 /// Anyone who can write to the store chooses what the page displays.
 #[test]
 #[ignore = "drives a browser"]
