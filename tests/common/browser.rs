@@ -163,8 +163,7 @@ impl Browser {
             "deviceScaleFactor": 1,
             "mobile": is_mobile,
         });
-        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
-        self.call("POST", "/goog/cdp/execute", &command);
+        self.devtools("Emulation.setDeviceMetricsOverride", &size);
         assert_eq!(self.eval("window.innerWidth"), width);
     }
 
@@ -282,6 +281,11 @@ impl Browser {
             }
         }
         errors
+    }
+
+    /// Sends a command of Chromium's DevTools protocol, and returns its result.
+    pub fn devtools(&self, command: &str, params: &Value) -> Value {
+        self.call("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": params }))
     }
 
     /// Sends a WebDriver command, and returns its result. `path` is relative to this session.

@@ -39,6 +39,7 @@ const STYLE: &str = concat!(
     include_str!("page/logs.css"),
     include_str!("page/replay.css"),
     include_str!("page/narrow.css"),
+    include_str!("page/contrast.css"),
 );
 
 const SCRIPT: &str = concat!(

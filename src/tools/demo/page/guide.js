@@ -6,8 +6,8 @@
 // viewer's next action.
 //
 // Each of these is a *view*: `{ label, title, text, button, action }`, and optionally `points`, `detail`
-// (a second paragraph), `question`, `guesses`, `grade` and `offersReplay`. A button whose action is null is
-// shown as unavailable.
+// (a second paragraph), `duration`, `question`, `guesses`, `grade` and `offersReplay`. A button whose action
+// is null is shown as unavailable.
 
 /**
  * The introduction as `{ stepIndex, firstIndex, hasWritten }`, or null. It shows the logs from `firstIndex`
@@ -170,7 +170,7 @@ function updateLabRun(injections) {
 function renderGuide() {
   const view = chooseView();
   setText(byId("guide-label"), view.label);
-  setText(byId("guide-title"), view.title);
+  renderGuideTitle(view);
   setText(byId("guide-text"), view.text);
   setText(byId("guide-detail"), view.detail ?? "");
   byId("next-lesson").hidden = !isSummaryOpen;
@@ -203,6 +203,13 @@ function renderGuide() {
   byId("skip-introduction").hidden = introduction === null || view.offersReplay === true;
   byId("introduction").setAttribute("aria-pressed", introduction !== null);
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
+}
+
+/** The duration is not live, or a screen reader would repeat the title every second. */
+function renderGuideTitle({ title, duration = "" }) {
+  const [titleElement, durationElement] = byId("guide-title").children;
+  setText(titleElement, title);
+  setText(durationElement, duration);
 }
 
 /** Returns the write or the election that has to do with what the panel says, or null. */
@@ -354,8 +361,8 @@ function verdictView() {
 }
 
 function explanationView() {
-  const { title, text } = isRaftMode() ? explainRaftCluster() : explainEventualCluster();
-  return { ...chooseNextAction(), label: chooseExplanationLabel(), title, text };
+  const { title, duration, text } = isRaftMode() ? explainRaftCluster() : explainEventualCluster();
+  return { ...chooseNextAction(), label: chooseExplanationLabel(), title, duration, text };
 }
 
 function chooseExplanationLabel() {

@@ -69,7 +69,7 @@ const INTRODUCTION = [
     text: () => "Raft promises that no acknowledged write is lost, as long as a majority of the nodes keep "
       + "their disks.",
     detail: () => "Test that in four labs, where clients send five writes a second to the nodes in turn. "
-      + "Each write is a dot on its node, green once acknowledged.",
+      + "Each write is a dot on its node, filled once acknowledged.",
     reveals: ["audit"],
   },
 ];

@@ -132,21 +132,37 @@ function renderLog({ port, raft }, columns, fork) {
       if (!column.isGap) {
         updateCell(cell, column, raft, fork?.port === port ? fork.log : raft);
         cell.classList.toggle("last-shared", column.index === fork?.sharedIndex);
+        cell.setAttribute("aria-label", describeCell(cell));
       }
     },
   });
+}
+
+/** Puts into words all that a cell shows. */
+function describeCell(cell) {
+  const sentences = [cell.title];
+
+  const dropped = cell.querySelector("del");
+  if (!dropped.hidden) {
+    sentences.push(dropped.title);
+  }
+  if (cell.classList.contains("last-shared")) {
+    sentences.push("The logs forked after this entry");
+  }
+  return sentences.join(". ");
 }
 
 function moveToColumn(element, { x }) {
   element.style.translate = `${x}px`;
 }
 
+/** A cell is a small picture, so a screen reader gets its label in place of text such as "=42". */
 function createCell(parent, { isGap }) {
   if (isGap) {
-    return appendElement(parent, "li", { class: "gap" }, "…");
+    return appendElement(parent, "li", { class: "gap", role: "img", "aria-label": "Entries left out" }, "…");
   }
 
-  const cell = appendElement(parent, "li");
+  const cell = appendElement(parent, "li", { role: "img" });
   appendElement(cell, "b");
   appendElement(cell, "small");
   const dropped = appendElement(cell, "del");

@@ -54,7 +54,7 @@ function createNodeRow(parent, { port, address }) {
   }
 
   const data = appendElement(row, "div", { class: "data" });
-  appendElement(data, "ol", { class: "log raft", role: "img" });
+  appendElement(data, "ol", { class: "log raft", role: "group" });
   appendElement(data, "p", { class: "caption note" });
   return row;
 }

@@ -159,9 +159,6 @@ function renderReplay() {
   byId("step-forward").hidden = isFinished;
   byId("close-replay").classList.toggle("primary", isFinished);
   setText(byId("close-replay"), isFinished ? "Continue" : "Close");
-
-  // A screen reader should read the steps that the user asks for, but not talk over the rest of the page.
-  byId("sentence").setAttribute("aria-live", isPlaying ? "off" : "polite");
 }
 
 function stepByHand(index) {

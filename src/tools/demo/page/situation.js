@@ -1,4 +1,4 @@
-// Explains what a Raft cluster is doing, as `{ title, text }`.
+// Explains what a Raft cluster is doing, as `{ title, text }`. A `duration` may follow the title.
 //
 // The functions here look only at the nodes' reports and at the recorded events. They do not know which
 // button was pressed or which lab is open, so they stay true whatever the user does.
@@ -60,7 +60,7 @@ function explainNoMajority() {
     text += " A node first asks whether it could win, and gets no answer. This pre-vote, an addition "
       + "to basic Raft, keeps the term from rising.";
   }
-  return { title: seconds > 0 ? `No majority for ${seconds} s` : "No majority", text };
+  return { title: "No majority", duration: seconds > 0 ? ` for ${seconds} s` : "", text };
 }
 
 function explainNoLeader() {

@@ -87,10 +87,11 @@ function isVisible(element) {
   return element.getClientRects().length > 0 && getComputedStyle(element).visibility === "visible";
 }
 
-/** In the diagram, a label's box is the sibling before its text. */
+/** In the diagram, a label's box is the sibling before its text. The losses may lie on the cluster. */
 function isPartOf(shape, container) {
   const isLabelOfBox = container.node.matches?.(".box") && container.node.nextSibling.contains(shape.node);
-  return container.node.contains(shape.node) || isLabelOfBox;
+  const isLossOnCluster = container.node.id === "cluster" && byId("losses").contains(shape.node);
+  return container.node.contains(shape.node) || isLabelOfBox || isLossOnCluster;
 }
 
 /** The diagram scrolls within its frame. */

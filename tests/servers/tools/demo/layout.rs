@@ -19,6 +19,9 @@ const FONT: &str = "'DejaVu Sans'";
 const PHONE_WIDTH: u32 = 390;
 const PHONE_HEIGHT: u32 = 844;
 
+const PROJECTOR_WIDTH: u32 = 1024;
+const PROJECTOR_HEIGHT: u32 = 768;
+
 /// A phone, the narrowest screens with a log beside its card and with two columns, and a laptop.
 const WIDTHS: [u32; 4] = [PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
 
@@ -114,8 +117,7 @@ fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
     let demo = RunningDemo::start(options);
 
     let script = json!({ "source": format!("{{ {} }}", include_str!("layout.js")) });
-    let command = json!({ "cmd": "Page.addScriptToEvaluateOnNewDocument", "params": script });
-    browser.call("POST", "/goog/cdp/execute", &command);
+    browser.devtools("Page.addScriptToEvaluateOnNewDocument", &script);
     load_page(&browser, &demo);
 
     assert_eq!(browser.eval(&format!("hasFont({FONT:?})")), true, "install fonts-dejavu-core");
@@ -125,7 +127,17 @@ fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
 
 #[track_caller]
 fn check_layout(browser: &Browser) {
-    check_at_every_width(browser, "render(); return findLayoutFaults();");
+    let script = "render(); return findLayoutFaults();";
+
+    // An audience cannot scroll. The introduction hides the count until its last step.
+    browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
+    assert_eq!(browser.run(script), json!([]), "on a projector");
+    if browser.eval("introduction === null") == true {
+        browser.run("scrollTo(0, 0)");
+        assert_in_view(browser, &["#nodes", "#lost"]);
+    }
+
+    check_at_every_width(browser, script);
 }
 
 /// Checks every step of the replay that is open, and closes it.
@@ -156,11 +168,12 @@ fn check_at_every_width(browser: &Browser, script: &str) {
 
 #[track_caller]
 fn assert_in_view(browser: &Browser, selectors: &[&str]) {
+    let height = browser.eval("innerHeight").as_f64().unwrap();
     for selector in selectors {
         let rect =
             browser.eval(&format!("document.querySelector('{selector}').getBoundingClientRect()"));
         let top = rect["top"].as_f64().unwrap();
         let bottom = rect["bottom"].as_f64().unwrap();
-        assert!(0.0 <= top && top < bottom && bottom <= PHONE_HEIGHT.into(), "{selector}: {rect}");
+        assert!(0.0 <= top && top < bottom && bottom <= height, "{selector}: {rect}");
     }
 }

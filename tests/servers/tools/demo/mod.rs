@@ -7,11 +7,13 @@
 //! - The counters, entries and traffic in the picture are those of the nodes: `picture.rs`.
 //! - A replay shows the past on the nodes' cards, and gives way to the present: `replay.rs`.
 //! - Nothing overlaps, with a wide font, long numbers or a narrow screen: `layout.rs`.
+//! - The page works with a screen reader, and with forced colours: `accessibility.rs`.
 //! - The page stays true whatever its user clicks: `random_actions.rs`.
 //! - Each sentence of an explanation agrees with what the nodes report: `sentences.rs`.
 //!
 //! `running_demo.rs` starts the demo, and talks to its supervisor.
 
+mod accessibility;
 mod layout;
 mod lessons;
 mod page;

@@ -280,9 +280,7 @@ pub fn load_page(browser: &Browser, demo: &RunningDemo) {
 
 pub fn emulate_motion_preference(browser: &Browser, preference: &str) {
     let features = json!([{ "name": "prefers-reduced-motion", "value": preference }]);
-    let command =
-        json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
-    browser.call("POST", "/goog/cdp/execute", &command);
+    browser.devtools("Emulation.setEmulatedMedia", &json!({ "features": features }));
 }
 
 /// Waits until the guide's main button is available and begins with `label`, and presses it.
