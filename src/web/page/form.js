@@ -16,7 +16,7 @@ const BINARY_PREVIEW_BYTES = 64;
 const NOTICE_KEY_CHARS_MAX = 120;
 
 /** All control characters except the tab and the line feed. */
-const CONTROL_CHARS = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f]/;
+const CONTROL_CHARS = /(?![\t\n])\p{Cc}/u;
 
 /** The `readOnlyReason` while a value is being loaded. It is never displayed. */
 const LOADING = "loading";
