@@ -8,6 +8,7 @@ const realLoadValue = window.loadValue;
 let nextHold = null;
 
 let runningLoadCount = 0;
+window.startedLoadCount = 0;
 
 window.holdNext = (method, outcome) => {
   nextHold = { method, outcome };
@@ -36,6 +37,7 @@ window.fetch = async (url, options) => {
 
 // An obsolete read should leave no trace in the document, so only this count shows when it has ended.
 window.loadValue = async target => {
+  window.startedLoadCount += 1;
   runningLoadCount += 1;
   await realLoadValue(target);
   runningLoadCount -= 1;

@@ -82,6 +82,7 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
         page.click_and_hold(button, method, outcome);
         assert_has(page.messages(), "ing “k” …");
         act_meanwhile(&page, meanwhile, button);
+        let load_count = page.browser.eval("startedLoadCount");
         page.release();
 
         assert_like(describe_result(&mut page), split_args(expected).join(" "));
@@ -93,6 +94,10 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
         assert_eq!(messages.contains("“k”: no leader"), has_write_failed, "{messages}");
         if meanwhile == "typing" && button != "get" {
             assert_eq!(page.browser.eval("isDirty()"), true, "the typed text counts as unsaved");
+        }
+        if meanwhile == "key" {
+            // The page would take a wrong value for another client's write, and soon reload it.
+            assert_eq!(page.browser.eval("startedLoadCount"), load_count, "the form is left alone");
         }
     }
 }

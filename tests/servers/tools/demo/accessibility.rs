@@ -28,6 +28,9 @@ fn check_that_log_entries_are_read_out(browser: &Browser) {
             node["ignored"] == false && is_like(name, "Entry …, term …, committed: … = …")
         })
     });
+
+    // A screen reader does not look inside an image, even if the browser lists its contents.
+    assert_eq!(browser.eval("document.querySelectorAll('[role=img] .entry').length"), 0);
 }
 
 fn check_that_marks_survive_forced_colours(browser: &Browser) {
@@ -46,6 +49,9 @@ fn check_that_marks_survive_forced_colours(browser: &Browser) {
     for remainder in [".track", ".bar", ".sample.missing"] {
         assert!(!is_filled(browser, remainder), "{remainder} is not hollow");
     }
+
+    // Otherwise the browser draws the page's background behind a label of that same colour.
+    assert_eq!(browser.eval("getComputedStyle(byId('guide-action')).forcedColorAdjust"), "none");
 }
 
 fn check_that_a_playing_replay_is_announced(browser: &Browser) {
