@@ -33,8 +33,6 @@ pub struct DiskFailure {
     reason: String,
     /// See [`WriteAheadLog::is_disk_full`].
     is_disk_full: bool,
-    /// See [`WriteAheadLog::lacks_space_for_membership`].
-    is_about_membership: bool,
     /// The keys whose latest record has left the buffer, but may not have reached the disk.
     in_doubt: HashSet<Box<[u8]>>,
 }
@@ -45,7 +43,6 @@ impl DiskFailure {
         DiskFailure {
             reason: format!("{context}: {error}"),
             is_disk_full: is_out_of_space(error) && !log_kind.is_raft(),
-            is_about_membership: false,
             in_doubt: HashSet::new(),
         }
     }
@@ -162,14 +159,7 @@ impl WriteAheadLog {
         current.last_written.clear(RETAINED_BUFFER_BYTES);
 
         let context = "cannot save the cluster's state in the data directory";
-        let mut failure = DiskFailure::new(context, cause, self.kind);
-        failure.is_about_membership = true;
-        self.make_read_only(&mut current, failure)
-    }
-
-    /// Returns whether [`Self::handle_membership_error`] has made the log read-only.
-    pub(super) fn lacks_space_for_membership(&self) -> bool {
-        self.with_failure(|failure| failure.is_about_membership).unwrap_or(false)
+        self.make_read_only(&mut current, DiskFailure::new(context, cause, self.kind))
     }
 
     /// Empties the buffer of a read-only log before a snapshot is taken, and returns the position

@@ -11,7 +11,7 @@
 
 use std::io;
 
-use super::files::FileLayer;
+use super::files::{FileLayer, try_writing};
 
 /// The name of the file in the data directory. Its contents are meaningless.
 pub const RESERVE_FILE: &str = "room";
@@ -26,6 +26,10 @@ pub fn estimate_snapshot_bytes(store_bytes: u64) -> u64 {
 
 /// Extends the reserve to at least `wanted_bytes`. It does so in one step, because the log is
 /// competing for the same space.
+///
+/// Fails if that would leave no space for a small file. A node that cannot save its membership
+/// takes a snapshot to free space. If the next reserve took all of that space, the save would fail
+/// again, and the node would take snapshots forever.
 pub fn extend(files: &dyn FileLayer, wanted_bytes: u64) -> io::Result<()> {
     // A snapshot must not overwrite a file that a copy of the directory shares, so such a file is
     // useless as a reserve.
@@ -38,7 +42,8 @@ pub fn extend(files: &dyn FileLayer, wanted_bytes: u64) -> io::Result<()> {
         return Ok(());
     }
 
-    let result = files.reserve(RESERVE_FILE, wanted_bytes - reserved_bytes);
+    let extended = files.reserve(RESERVE_FILE, wanted_bytes - reserved_bytes);
+    let result = extended.and_then(|()| try_writing(files));
     if result.is_err() {
         // The attempt may have filled the disk. Give that space back to the log.
         let _ = files.truncate_and_sync(RESERVE_FILE, reserved_bytes, reserved_bytes);

@@ -1,7 +1,7 @@
 //! A disk that is full at startup, or that the log fills while the node runs.
 
 use super::*;
-use crate::durability::reserve::RESERVE_FILE;
+use crate::durability::reserve::{self, RESERVE_FILE};
 
 /// Too little space for even a segment header.
 fn almost_no_space() -> Faults {
@@ -107,4 +107,20 @@ fn a_snapshot_that_does_not_fit_gives_up_the_reserve() {
 
     let other_file = driver.disk.create("other").unwrap();
     other_file.append(&[0; RESERVED_BYTES]).expect("the space is free");
+}
+
+#[test]
+fn a_reserve_never_takes_the_last_free_block() {
+    const BLOCK_BYTES: usize = 4096;
+    const WANTED_BYTES: usize = 10 * BLOCK_BYTES;
+
+    for (free_bytes, expected) in [(WANTED_BYTES, 0), (WANTED_BYTES + BLOCK_BYTES, WANTED_BYTES)] {
+        let disk = ModelDisk::default();
+        disk.set_faults(Faults { free_bytes: Some(free_bytes), ..Faults::default() });
+
+        let _ = reserve::extend(&disk, WANTED_BYTES as u64);
+
+        assert_eq!(disk.contents(RESERVE_FILE).len(), expected);
+        assert_eq!(disk.names().unwrap(), [RESERVE_FILE]);
+    }
 }

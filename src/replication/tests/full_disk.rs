@@ -9,7 +9,6 @@ use super::{START_MS, durable_hello_from};
 use crate::base::error::Code;
 use crate::config::FsyncPolicy;
 use crate::durability::Durability;
-use crate::durability::reserve::RESERVE_FILE;
 use crate::durability::snapshot::compact;
 use crate::durability::tests::configuration;
 use crate::durability::tests::disk_model::{Faults, ModelDisk};
@@ -117,20 +116,4 @@ fn fail_each_operation_of_save(make_error: impl Fn() -> io::Error) -> Vec<Arc<Du
         }
         attempts.push(durability);
     }
-}
-
-#[test]
-fn the_snapshot_that_ends_the_failure_leaves_the_freed_space_to_the_membership() {
-    let node = DurableNode::new(FsyncPolicy::Everysec);
-    let reserves_space_after_snapshot = || {
-        compact(&node.log, &node.node.store, None).unwrap();
-        node.disk.all_contents().contains_key(RESERVE_FILE)
-    };
-    compact(&node.log, &node.node.store, None).unwrap();
-
-    node.disk.fail_once_after(0, ErrorKind::StorageFull);
-    join(&node);
-
-    assert!(!reserves_space_after_snapshot());
-    assert!(reserves_space_after_snapshot());
 }
