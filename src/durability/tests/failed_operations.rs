@@ -4,10 +4,11 @@
 //! change the files too. `file_faults` does the same for a salvage.
 
 use std::io::ErrorKind;
+use std::sync::atomic::Ordering;
 
-use super::log_user::{LogUser, Role, segments_of};
+use super::log_user::{LogUser, Role, has_unfinished_segment, segments_of};
 use super::*;
-use crate::durability::inspection::is_unfinished_segment;
+use crate::durability::inspection::total_segment_bytes;
 
 const LEFTOVER: &str = "0000000000.snapshot.tmp";
 
@@ -72,10 +73,6 @@ fn assert_survives_crashes(node: &LogUser, disk: &ModelDisk, role: Role, case: &
     }
 }
 
-fn has_unfinished_segment(disk: &ModelDisk) -> bool {
-    disk.names().unwrap().iter().any(|name| is_unfinished_segment(name))
-}
-
 #[test]
 fn a_snapshot_uses_the_space_of_an_unfinished_one() {
     let driver = ExampleLog::new(FsyncPolicy::Always).driver;
@@ -97,4 +94,18 @@ fn an_unfinished_snapshot_that_cannot_be_removed_does_not_keep_the_replaced_logs
 
     assert!(has_unfinished_segment(&driver.disk), "another operation has failed");
     assert!(!driver.disk.all_contents().contains_key(FIRST_LOG));
+}
+
+#[test]
+fn a_salvage_uses_the_space_of_an_unfinished_snapshot() {
+    let disk = ExampleLog::new(FsyncPolicy::Always).driver.disk;
+    disk.remove("node").unwrap();
+    disk.reserve(LEFTOVER, 10_000).unwrap();
+    disk.set_faults(Faults { free_bytes: Some(0), ..Faults::default() });
+
+    let (_store, log) = open(&disk, &salvage_configuration()).expect("the snapshot fits");
+
+    // If the log still counted the replaced files, the compactor would report them as lost.
+    let actual_bytes = total_segment_bytes(&disk, log.directory_id).unwrap();
+    assert_eq!(log.stats.bytes.load(Ordering::Relaxed), actual_bytes);
 }

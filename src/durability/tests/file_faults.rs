@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
-use super::log_user::{LogUser, ROLES, Role, newest_log, segments_of};
+use super::log_user::{LogUser, ROLES, Role, has_unfinished_segment, newest_log, segments_of};
 use super::*;
 use crate::durability::frame::FrameHeader;
 use crate::durability::manifest::MANIFEST_FILE;
@@ -117,6 +117,7 @@ fn fail_each_operation_of_salvage(files: &FileContents, role: Role, case: &str) 
             return;
         }
 
+        assert!(!has_unfinished_segment(&disk), "{case}");
         if let Err(error) = result {
             let is_repaired = newest_snapshot(&disk) > old_snapshot;
             let claim = if is_repaired { "the repair has happened" } else { "was not changed" };

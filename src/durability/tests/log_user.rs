@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::durability::RecoveredDirectory;
+use crate::durability::inspection::is_unfinished_segment;
 use crate::durability::replay::RecordBatch;
 use crate::durability::segment::{RAFT_HEADER_BYTES, RAFT_STATE};
 use crate::store::expiry_update::decode_log;
@@ -137,4 +138,8 @@ pub fn segments_of(disk: &ModelDisk) -> Vec<SegmentName> {
 
 pub fn newest_log(disk: &ModelDisk) -> String {
     segments_of(disk).last().unwrap().to_string()
+}
+
+pub fn has_unfinished_segment(disk: &ModelDisk) -> bool {
+    disk.names().unwrap().iter().any(|name| is_unfinished_segment(name))
 }
