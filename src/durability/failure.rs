@@ -10,7 +10,7 @@
 //!
 //! Doubt arises only in eventual mode. In Raft mode, the store holds only committed entries.
 //!
-//! A full disk can also show first when the membership is saved:
+//! In eventual mode, the log also becomes read-only if there is no space to save the membership:
 //! see [`WriteAheadLog::handle_membership_error`].
 
 use std::collections::HashSet;
@@ -139,11 +139,11 @@ impl WriteAheadLog {
     }
 
     /// Makes the log read-only if eventual mode could not save its membership for lack of space.
-    /// Returns the error to report.
+    /// Returns [`Error::Fatal`] then, as a failed write to the log does, and otherwise `error`.
     ///
-    /// A node that cannot save its membership gets no more records from its peers. So its log might
-    /// never notice the full disk, and the node would stay ready with outdated data. Other errors
-    /// leave the log alone: a process without a free file descriptor can still write to it.
+    /// Such a node has to refuse `PEER STABLE`, after which its peers send it no more values. So
+    /// its log might never notice the full disk, and the node would stay ready with outdated data.
+    /// Other errors leave the log alone: without a free file descriptor, it can still be written.
     pub(crate) fn handle_membership_error(&self, error: Error) -> Error {
         let Error::Io(cause) = &error else { return error };
         if !is_out_of_space(cause) {

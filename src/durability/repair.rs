@@ -10,8 +10,8 @@
 //!
 //! # Invariants
 //!
-//! - Before the commit point, no file that recovery reads is created or changed. Even an empty new
-//!   log would hide damage, because recovery ignores a manifest that lacks the newest segment.
+//! - Before the commit point, only obsolete and temporary files change. Even an empty new log would
+//!   hide damage, because recovery ignores a manifest that lacks the newest segment.
 //! - After the commit point, a node starts with the repaired data or not at all. It may still lack
 //!   the file `node`, for example, until the repair is repeated.
 //! - An error says on which side of the commit point it has happened.
@@ -51,7 +51,8 @@ impl RecoveredDirectory {
         let opened = self.start_log_after(name).map_err(|error| {
             Error::Fatal(format!(
                 "the repair has happened, and {name} holds its result, but a later step has \
-                 failed: {}. Then run the same command again",
+                 failed: {}. Then run the same command again. That deletes the replaced files, \
+                 even damaged ones, so copy the directory first",
                 describe_with_advice(&error)
             ))
         })?;
@@ -70,7 +71,7 @@ impl RecoveredDirectory {
         let final_name = name.to_string();
         let unfinished_name = temporary_name(&final_name);
 
-        // This only frees space, which the snapshot may not need.
+        // Make room for the snapshot. If that fails, the snapshot may still fit.
         if let Err(error) = discard_obsolete_files(files, &self.recovered) {
             warn!("cannot remove the files that are no longer needed: {error}");
         }
@@ -94,8 +95,10 @@ impl RecoveredDirectory {
         // The snapshot's name must be on disk before the files that it replaces are removed.
         files.fsync_directory()?;
         remove_replaced_segments(files, snapshot.number, &self.recovered.salvaged)?;
-        self.recovered.empty_logs.clear();
 
+        // Go on as an ordinary start does, except that the empty logs are gone already. The new
+        // manifest leaves out the old segments, because it finds the snapshot in the directory.
+        self.recovered.empty_logs.clear();
         self.recovered.next_number = snapshot.number + 1;
         let segment = self.create_next_log()?;
         self.into_log(Ok(segment))

@@ -22,7 +22,8 @@
 //! again, nothing is counted. No other request can have read such a value.
 //!
 //! In Raft mode, `EXEC` asks its trackers before the leader compares the versions. It misses a
-//! value that comes and goes in between, but its client has sent the whole transaction by then.
+//! value that comes and goes in between. The transaction cannot depend on that value, because its
+//! client had sent all of it before.
 
 use std::collections::BTreeMap;
 use std::fmt;
