@@ -55,6 +55,11 @@ function decodeBytes(encoded) {
   return encoded.replace(/%([0-9a-f]{2})/gi, (_match, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
 }
 
+/** The reverse of `decodeBytes`. */
+function encodeBytes(bytes) {
+  return bytes.replace(/[^\w.~-]/g, char => `%${formatHexByte(char.charCodeAt(0)).toUpperCase()}`);
+}
+
 /** Decodes a key byte by byte, and escapes every byte that is not printable ASCII. */
 function binaryKeyLabel(encoded) {
   return encoded.replace(/%(..)/g, (_match, hex) => {

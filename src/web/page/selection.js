@@ -118,9 +118,10 @@ function updateUrlHash() {
 }
 
 function selectKeyFromUrl() {
-  const encodedKey = location.hash.slice(1);
-  if (encodedKey !== "" && encodedKey !== inspectedKey()) {
-    selectKey(parseKey(encodedKey));
+  // Encode the fragment afresh. In the path of a request, "junk?" and "x/../junk" would name the key "junk".
+  const key = parseKey(encodeBytes(decodeBytes(location.hash.slice(1))));
+  if (key.encoded !== "" && !isCurrentKey(key)) {
+    selectKey(key);
   }
 }
 

@@ -12,6 +12,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
     let Some(mut page) = EditorPage::start() else { return };
 
     for check in [
+        check_that_a_url_names_exactly_one_key,
         check_that_the_copy_lasts_until_another_value_is_deleted,
         check_that_delete_asks_if_it_gets_no_copy,
         check_that_an_unknown_outcome_keeps_both_copies,
@@ -28,6 +29,18 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
     ] {
         page.reset();
         check(&mut page);
+    }
+}
+
+fn check_that_a_url_names_exactly_one_key(page: &mut EditorPage) {
+    for key in ["k?", "k#1", "x/../k", r"x\..\k", "100%", "grüße"] {
+        page.local.set(key, "linked");
+        page.browser.run(&format!("location.hash = {key:?}; selectKeyFromUrl()"));
+        page.press("delete");
+
+        page.local.expect_value("k", "old");
+        page.local.check("DBSIZE -> :2");
+        assert_eq!(page.undo_keys(), key);
     }
 }
 
