@@ -50,22 +50,26 @@ function startReport(kind, key) {
   return report;
 }
 
-/** `failure` is the write's error, or null. */
-function finishReport(report, failure) {
+function reportFailure(report, error) {
+  const { kind, key } = report;
+  const outcome = error instanceof UnknownOutcomeError
+    ? `${kind.running} ${quoteKey(key)} may have failed`
+    : `${kind.failed} ${quoteKey(key)}`;
+
+  report.text = `${outcome}: ${error.message}`;
+  report.severity = "bad";
+  report.shownUntil = performance.now() + FAILURE_SHOWN_MIN_MS;
+  renderEditorMessages();
+}
+
+function reportSuccess(report, message) {
   const { kind, key } = report;
 
-  if (failure !== null) {
-    const outcome = failure instanceof UnknownOutcomeError
-      ? `${kind.running} ${quoteKey(key)} may have failed`
-      : `${kind.failed} ${quoteKey(key)}`;
-    report.text = `${outcome}: ${failure.message}`;
-    report.severity = "bad";
-    report.shownUntil = performance.now() + FAILURE_SHOWN_MIN_MS;
-  } else if (isCurrentKey(key)) {
+  if (isCurrentKey(key)) {
     writeReports.delete(report);
-    showStatus(`${kind.done}.`);
+    showStatus(message ?? `${kind.done}.`);
   } else {
-    report.text = `${kind.done} ${quoteKey(key)}.`;
+    report.text = message ?? `${kind.done} ${quoteKey(key)}.`;
     report.shownUntil = 0;
   }
   renderEditorMessages();

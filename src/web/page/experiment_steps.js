@@ -35,7 +35,9 @@ function faultStep(experiment, target, title) {
  */
 async function writeAndShow(opened, node, key, value) {
   const target = { key: parseKey(key), node };
-  const failure = await enqueueWrite(STORE, target, () => writeKey(target, value, null));
+  const failure = await enqueueWrite(STORE, target, async () => {
+    await writeKey(target, value, null);
+  });
   if (failure !== null) {
     throw failure;
   }

@@ -19,7 +19,8 @@ async function deleteValue() {
 
   const claim = claimForm();
   const olderCopies = deletedCopies;
-  const failure = await enqueueWrite(DELETE, target, () => copyAndDelete(target, olderCopies));
+  const otherHolder = findOtherHolder(target.node);
+  const failure = await enqueueWrite(DELETE, target, () => copyAndDelete(target, otherHolder, olderCopies));
   if (failure === null) {
     markDeleted(claim);
   } else {
@@ -27,15 +28,38 @@ async function deleteValue() {
   }
 }
 
-async function copyAndDelete(target, olderCopies) {
+/**
+ * In eventual mode, a delete on `node` also destroys a value that has not reached `node` yet. If the polls
+ * found the current key missing there, returns the node with the newest such value, or else `undefined`.
+ */
+function findOtherHolder(node) {
+  const holders = nodes.filter(({ record }) => isLiveRecord(record) && !hasPassed(record.end_ms));
+  if (isRaftMode() || holders.includes(node)) {
+    return undefined;
+  }
+
+  // A value that is older than the tombstone on `node` has been deleted already.
+  holders.sort((a, b) => compareStrings(versionOf(a.record), versionOf(b.record)));
+  return holders.findLast(holder => versionOf(holder.record) > versionOf(node.record));
+}
+
+async function copyAndDelete(target, otherHolder, olderCopies) {
   // If no request can name the key, do not ask whether to delete it without a copy.
   checkKey(target.key);
 
-  const copy = await readCopy(target);
-  if (copy === null) {
-    // In eventual mode, another node may have a value that this one lacks.
+  let copy;
+  try {
+    copy = await readCopy(target, otherHolder);
+  } catch (error) {
+    askToDeleteWithoutCopy(target.key, error);
     await deleteKey(target);
     return;
+  }
+
+  if (copy === null) {
+    // In eventual mode, another node may have a value that the page has not seen.
+    await deleteKey(target);
+    return `${quoteKey(target.key)} was already missing on ${nameOf(target.node)}.`;
   }
 
   try {
@@ -50,17 +74,20 @@ async function copyAndDelete(target, olderCopies) {
   dropCopies(olderCopies);
 }
 
-/** Returns null if the key has no value, or if the read fails and the user agrees to do without a copy. */
-async function readCopy(target) {
-  try {
-    const value = await readKey(target);
-    return value === null ? null : { ...value, key: target.key };
-  } catch (error) {
-    const problem = `${quoteKey(target.key)} could not be read (${error.message})`;
-    if (!confirm(`${problem}, so Undo cannot restore it. Delete it anyway?`)) {
-      throw error;
-    }
-    return null;
+/** Returns null if neither node has a value. */
+async function readCopy({ key, node }, otherHolder) {
+  let value = await readKey({ key, node });
+  if (value === null && otherHolder !== undefined) {
+    value = await readKey({ key, node: otherHolder });
+  }
+  return value === null ? null : { ...value, key };
+}
+
+/** Throws `readError` unless the user agrees. */
+function askToDeleteWithoutCopy(key, readError) {
+  const problem = `${quoteKey(key)} could not be read (${readError.message})`;
+  if (!confirm(`${problem}, so Undo cannot restore it. Delete it anyway?`)) {
+    throw readError;
   }
 }
 

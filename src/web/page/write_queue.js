@@ -24,7 +24,10 @@ function repeatsPendingWrite(kind, target) {
   return last?.kind === kind && last.target.node === target.node;
 }
 
-/** Calls the async function `perform` when it is its turn. Returns a promise of what it threw, or of null. */
+/**
+ * Calls the async function `perform` when it is its turn. Returns a promise of what it threw, or of null.
+ * `perform` may return a message, which replaces the usual words for a success.
+ */
 function enqueueWrite(kind, target, perform) {
   const write = { kind, target };
   write.ended = runWriteAfter(lastPendingWrite(target.key), write, perform);
@@ -39,13 +42,13 @@ async function runWriteAfter(previousWrite, write, perform) {
 
   let failure = null;
   try {
-    await perform();
+    reportSuccess(report, await perform());
   } catch (error) {
+    reportFailure(report, error);
     failure = error;
   }
 
   pendingWrites.delete(write);
-  finishReport(report, failure);
   reloadKeyList();
   refreshInspector();
   return failure;

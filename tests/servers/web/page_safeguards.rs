@@ -15,6 +15,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_a_url_names_exactly_one_key,
         check_that_the_copy_lasts_until_another_value_is_deleted,
         check_that_delete_asks_if_it_gets_no_copy,
+        check_that_delete_copies_a_value_that_only_another_node_has,
         check_that_an_unknown_outcome_keeps_both_copies,
         check_that_overlapping_deletes_keep_both_copies,
         check_that_undo_restores_only_a_missing_key_on_the_selected_node,
@@ -47,8 +48,10 @@ fn check_that_a_url_names_exactly_one_key(page: &mut EditorPage) {
 fn check_that_the_copy_lasts_until_another_value_is_deleted(page: &mut EditorPage) {
     page.press("delete");
     page.press("delete");
+    assert_like(page.messages(), "“k” was already missing on …");
     page.enter("name", "missing");
     page.press("delete");
+    assert_like(page.messages(), "“missing” was already missing on …");
 
     page.load("other");
     page.click_and_hold("delete", "DELETE", "fails");
@@ -69,6 +72,24 @@ fn check_that_delete_asks_if_it_gets_no_copy(page: &mut EditorPage) {
 
     assert_like(page.take_questions(), "“k” could not be read…");
     page.local.check("MGET k other -> [nil, 'safe']");
+}
+
+fn check_that_delete_copies_a_value_that_only_another_node_has(page: &mut EditorPage) {
+    page.remote.set("far", "away");
+    page.enter("name", "far");
+    page.browser.wait_for_text("#agreement", "The nodes disagree: 2 versions.");
+
+    // The second read is the one from the other node.
+    page.click_and_hold("delete", "GET", "succeeds");
+    page.browser.run("window.release(); holdNext('GET', 'fails')");
+    page.browser.wait_until("window.release !== null");
+    page.release();
+    assert_like(page.take_questions(), "“far” could not be read…");
+
+    page.press("delete");
+    page.press("undo");
+    page.local.expect_value("far", "away");
+    assert_eq!(page.take_questions(), "");
 }
 
 fn check_that_an_unknown_outcome_keeps_both_copies(page: &mut EditorPage) {
