@@ -91,17 +91,6 @@ async function findDeadline({ key, node }, response, requestedAt) {
   return Math.max(earliest, Math.min(record?.end_ms ?? latest, latest));
 }
 
-/** Returns the version of the key's value, or null if it has none. */
-async function readVersion(target) {
-  const response = await requestKey(target);
-  if (response === null) {
-    return null;
-  }
-
-  response.body.cancel();
-  return versionFromEtag(response);
-}
-
 /** Stores `body` until `deadline`, or forever if that is null. Returns the new version. */
 async function writeKey(target, body, deadline) {
   const query = deadline === null ? "" : `?ttl=${secondsUntil(deadline)}`;

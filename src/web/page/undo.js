@@ -8,7 +8,7 @@
 //   which value was deleted last, and offers both.
 // - Undo restores only a key that it has just found missing.
 
-/** The copies, newest first and at most one for each key, as `{ key, bytes, version, deadline }`. */
+/** The copies, newest first and at most one for each key, as `{ key, bytes, version, deadline, wasSent }`. */
 let deletedCopies = [];
 
 async function deleteValue() {
@@ -80,7 +80,7 @@ async function readCopy({ key, node }, otherHolder) {
   if (value === null && otherHolder !== undefined) {
     value = await readKey({ key, node: otherHolder });
   }
-  return value === null ? null : { ...value, key };
+  return value === null ? null : { ...value, key, wasSent: false };
 }
 
 /** Throws `readError` unless the user agrees. */
@@ -105,32 +105,37 @@ async function undoDelete(copy) {
 }
 
 async function restore(target, copy) {
-  await checkIsMissing(target, copy);
+  // Ask the node, because the last poll may be out of date.
+  let current = await readKey(target, copy.bytes.length);
 
   let { deadline } = copy;
-  if (hasPassed(deadline)) {
+  if (current === null && hasPassed(deadline)) {
     askToDropDeadline(target.key, "Restore");
     deadline = null;
 
     // The question may have been open for minutes.
-    await checkIsMissing(target, copy);
+    current = await readKey(target, copy.bytes.length);
   }
 
-  // A gap remains: this overwrites a value that was stored after the check, or that has not reached this
-  // node yet. Only a conditional write could close the gap, and clusters in eventual mode refuse those.
-  await writeKey(target, copy.bytes, deadline);
+  if (current === null) {
+    // A gap remains: this overwrites a value that was stored after the read, or that has not reached this
+    // node yet. Only a conditional write could close the gap, and clusters in eventual mode refuse those.
+    copy.wasSent = true;
+    await writeKey(target, copy.bytes, deadline);
+  } else if (current.version === copy.version) {
+    throw new Error(`${nameOf(target.node)} still has the value`);
+  } else if (!isRestoredCopy(current, copy)) {
+    throw new Error("the key has a new value");
+  }
   dropCopies([copy]);
 }
 
-/** Throws unless the key has no value. This asks the node, because the last poll may be out of date. */
-async function checkIsMissing(target, copy) {
-  const version = await readVersion(target);
-  if (version === copy.version) {
-    throw new Error(`${nameOf(target.node)} still has the value`);
-  }
-  if (version !== null) {
-    throw new Error("the key has a new value");
-  }
+/**
+ * An Undo may take effect although its response is lost. But if no Undo has sent the copy, equal bytes may
+ * be a value that the delete has yet to reach.
+ */
+function isRestoredCopy(value, { bytes, wasSent }) {
+  return wasSent && value.length === bytes.length && bytes.every((byte, i) => byte === value.bytes[i]);
 }
 
 // The copies, and their buttons.

@@ -19,6 +19,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_an_unknown_outcome_keeps_both_copies,
         check_that_overlapping_deletes_keep_both_copies,
         check_that_undo_restores_only_a_missing_key_on_the_selected_node,
+        check_that_undo_recognizes_the_value_that_it_has_restored,
         check_that_undo_keeps_the_deadline,
         check_that_put_does_not_overtake_delete,
         check_that_put_keeps_the_deadline,
@@ -126,6 +127,23 @@ fn check_that_undo_restores_only_a_missing_key_on_the_selected_node(page: &mut E
     page.press("undo");
     page.remote.expect_value("k", "old");
     page.local.expect_value("k", "theirs");
+}
+
+fn check_that_undo_recognizes_the_value_that_it_has_restored(page: &mut EditorPage) {
+    page.press("delete");
+
+    // The other node has the same bytes, but the delete will reach it when the link is healed.
+    page.browser.run("chooseOtherNode()");
+    page.press("undo");
+    assert_eq!(page.undo_keys(), "k");
+
+    page.browser.run("chooseOtherNode()");
+    page.load("other");
+    page.click_and_hold("undo", "PUT", "is lost");
+    page.release();
+    page.press("undo");
+    assert_has(page.messages(), "Restored “k”.");
+    assert_eq!(page.undo_keys(), "");
 }
 
 fn check_that_undo_keeps_the_deadline(page: &mut EditorPage) {
