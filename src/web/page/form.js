@@ -5,7 +5,7 @@
 //
 // - Only the latest claim can change the form. A change of key ends that claim too.
 // - No result discards typed text. A claim remembers what the fields held at the click, and the fields are
-//   read-only while a value is loading.
+//   read-only while a value that the user has asked for is loading.
 // - The form is read-only if the text area cannot show the value exactly. Otherwise Put would store bytes
 //   that differ from what the user saw.
 
@@ -29,11 +29,11 @@ let readOnlyReason = "";
 /** The text that was last loaded or stored. The text area differs from it if the user has typed. */
 let savedText = "";
 
-/** The claim that may change the form, as `{ text, ttl }`, or null. */
+/** The claim that may change the form, as `{ text, ttl, isReloading }`, or null. */
 let formClaim = null;
 
 function claimForm() {
-  formClaim = { text: byId("value").value, ttl: captureTtl() };
+  formClaim = { text: byId("value").value, ttl: captureTtl(), isReloading: false };
   return formClaim;
 }
 

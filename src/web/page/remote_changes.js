@@ -69,7 +69,26 @@ function reloadIfChanged() {
 
   if (isDirty()) {
     showStatus(REMOTE_CHANGE_WARNING, "bad");
-  } else {
-    loadValue(currentTarget());
+  } else if (!formClaim?.isReloading) {
+    reloadInBackground(currentTarget());
   }
+}
+
+/** The user has not asked for this read, and may be about to type. So the form stays editable meanwhile. */
+async function reloadInBackground(target) {
+  const claim = claimForm();
+  claim.isReloading = true;
+
+  try {
+    const value = await readKey(target, EDITABLE_BYTES_MAX);
+    if (ownsForm(claim) && !isDirty()) {
+      showLoadedValue(startLoading(), target, value);
+    }
+  } catch (error) {
+    // The next poll leads to another attempt.
+    if (ownsForm(claim) && !isDirty()) {
+      showStatus(`${REMOTE_CHANGE_WARNING} Could not reload it: ${error.message}`, "bad");
+    }
+  }
+  claim.isReloading = false;
 }

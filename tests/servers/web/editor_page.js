@@ -2,7 +2,6 @@
 // page's questions.
 
 const realFetch = window.fetch;
-const realLoadValue = window.loadValue;
 
 /** The request to hold back, as `{ method, outcome }`, or null. */
 let nextHold = null;
@@ -36,12 +35,15 @@ window.fetch = async (url, options) => {
 };
 
 // An obsolete read should leave no trace in the document, so only this count shows when it has ended.
-window.loadValue = async target => {
-  window.startedLoadCount += 1;
-  runningLoadCount += 1;
-  await realLoadValue(target);
-  runningLoadCount -= 1;
-};
+for (const name of ["loadValue", "reloadInBackground"]) {
+  const realLoad = window[name];
+  window[name] = async target => {
+    window.startedLoadCount += 1;
+    runningLoadCount += 1;
+    await realLoad(target);
+    runningLoadCount -= 1;
+  };
+}
 
 window.isIdle = () => runningLoadCount === 0 && pendingWrites.size === 0;
 

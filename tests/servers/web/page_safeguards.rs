@@ -25,6 +25,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_put_keeps_the_deadline,
         check_that_only_a_loaded_ttl_belongs_to_its_key,
         check_that_an_invalid_ttl_stores_nothing,
+        check_that_a_reload_swallows_no_typing,
         check_that_a_warning_is_announced_once,
         // This comes last, because an experiment heals the link.
         check_that_an_experiment_keeps_typed_text,
@@ -219,6 +220,20 @@ fn check_that_an_invalid_ttl_stores_nothing(page: &mut EditorPage) {
     }
 }
 
+fn check_that_a_reload_swallows_no_typing(page: &mut EditorPage) {
+    page.browser.run("holdNext('GET', 'succeeds')");
+    page.local.set("k", "theirs");
+    page.browser.wait_until("window.release !== null");
+    assert_eq!(page.field("value"), "old");
+
+    page.enter("value", "mine");
+    page.release();
+    assert_eq!(page.field("value"), "mine");
+
+    page.press("put");
+    assert_has(page.take_questions(), "Overwrite it?");
+}
+
 fn check_that_a_warning_is_announced_once(page: &mut EditorPage) {
     page.enter("value", "mine");
     page.local.set("k", "theirs");
@@ -228,8 +243,6 @@ fn check_that_a_warning_is_announced_once(page: &mut EditorPage) {
 }
 
 fn check_that_an_experiment_keeps_typed_text(page: &mut EditorPage) {
-    // The healed link may change `k`, and the form takes no text while it reloads a value.
-    page.click("new");
     page.agree_to("Discard them?");
     page.browser.wait_for_text("#conflict-experiment", "Conflict experiment");
     page.click("conflict-experiment");
