@@ -65,6 +65,15 @@ function reportFailure(report, error) {
 function reportSuccess(report, message) {
   const { kind, key } = report;
 
+  // After a double click on Put, "Stored" and "Could not store" would contradict each other.
+  for (const earlier of writeReports) {
+    if (earlier.severity === "bad" && earlier.kind === kind && isSameKey(earlier.key, key)) {
+      earlier.text += ". A later attempt succeeded.";
+      earlier.severity = "";
+      earlier.shownUntil = 0;
+    }
+  }
+
   if (isCurrentKey(key)) {
     writeReports.delete(report);
     showStatus(message ?? `${kind.done}.`);

@@ -57,8 +57,15 @@ function hasRemoteChange() {
 
 /** Returns whether Put may go ahead, and asks if it would overwrite a value that the user has not seen. */
 function confirmOverwrite() {
+  if (!hasRemoteChange()) {
+    return true;
+  }
+
+  const { record } = selectedNode();
+  const removesExpiry = isLiveRecord(record) && record.end_ms !== null && byId("ttl").value.trim() === "";
+  const question = removesExpiry ? "Overwrite it, and remove its expiry?" : "Overwrite it?";
   const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
-  return !hasRemoteChange() || confirm(`${warning} Overwrite it?`);
+  return confirm(`${warning} ${question}`);
 }
 
 /** Reloads a value that another client has changed, or warns if that would discard unsaved text. */

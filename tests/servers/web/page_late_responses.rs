@@ -92,6 +92,8 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
         let messages = page.messages();
         let has_write_failed = outcome == "fails" && button != "get";
         assert_eq!(messages.contains("“k”: no leader"), has_write_failed, "{messages}");
+        let was_repeated = has_write_failed && button == "put" && meanwhile == "click";
+        assert_eq!(messages.contains("A later attempt succeeded"), was_repeated, "{messages}");
         if meanwhile == "typing" && button != "get" {
             assert_eq!(page.browser.eval("isDirty()"), true, "the typed text counts as unsaved");
         }

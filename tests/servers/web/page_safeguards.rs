@@ -23,6 +23,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_undo_keeps_the_deadline,
         check_that_put_does_not_overtake_delete,
         check_that_put_keeps_the_deadline,
+        check_that_put_warns_before_it_removes_a_new_expiry,
         check_that_only_a_loaded_ttl_belongs_to_its_key,
         check_that_an_invalid_ttl_stores_nothing,
         check_that_a_reload_swallows_no_typing,
@@ -189,6 +190,15 @@ fn check_that_put_keeps_the_deadline(page: &mut EditorPage) {
 
     page.enter("value", "newer");
     assert_asks_after_the_deadline(page, "put");
+}
+
+fn check_that_put_warns_before_it_removes_a_new_expiry(page: &mut EditorPage) {
+    page.enter("value", "mine");
+    page.local.check("EXPIRE k 1000 -> :1");
+    page.browser.wait_for_text("#editor-message", "The key has changed since you read it.");
+
+    page.press("put");
+    assert_has(page.take_questions(), "Overwrite it, and remove its expiry?");
 }
 
 fn check_that_only_a_loaded_ttl_belongs_to_its_key(page: &mut EditorPage) {
