@@ -33,11 +33,7 @@ function showStatus(text, severity = "") {
 
 /** Shows that a write is running, and returns its report. A new attempt replaces the key's failures. */
 function startReport(kind, key) {
-  for (const report of writeReports) {
-    if (report.severity === "bad" && isSameKey(report.key, key)) {
-      writeReports.delete(report);
-    }
-  }
+  dismissFailures(report => isSameKey(report.key, key));
   if (isCurrentKey(key)) {
     showStatus("");
   }
@@ -80,6 +76,15 @@ function reportSuccess(report, message) {
   } else {
     report.text = message ?? `${kind.done} ${quoteKey(key)}.`;
     report.shownUntil = 0;
+  }
+  renderEditorMessages();
+}
+
+function dismissFailures(matches) {
+  for (const report of writeReports) {
+    if (report.severity === "bad" && matches(report)) {
+      writeReports.delete(report);
+    }
   }
   renderEditorMessages();
 }

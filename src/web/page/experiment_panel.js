@@ -37,6 +37,7 @@ function openExperiment(experiment) {
 
 function closeExperiment() {
   healAllLinks();
+  clearStepMessages();
   byId("experiment").hidden = true;
 
   // Return the focus to the button that opened the experiment.
@@ -48,9 +49,14 @@ function goToStep(index) {
   activeExperiment.stepIndex = index;
   activeExperiment.hasSeenOutcome = false;
 
-  setText(byId("experiment-message"), "");
+  clearStepMessages();
   renderExperiment();
   byId("experiment-title").focus();
+}
+
+function clearStepMessages() {
+  setText(byId("experiment-message"), "");
+  dismissFailures(report => report.kind === EXPERIMENT_STORE);
 }
 
 async function runCurrentStep() {

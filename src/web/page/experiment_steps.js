@@ -12,6 +12,9 @@
 // - `explanation` is shown once the step is complete.
 // - `furtherReading` says where the mechanism is implemented or described.
 
+/** An experiment's writes are a kind of their own, so that their failures can be dismissed with the step. */
+const EXPERIMENT_STORE = { ...STORE };
+
 function createExperimentSteps(experiment) {
   const target = chooseTarget(experiment, nodes, findLeader());
   return experiment.targetsLeader ? failoverSteps(target) : conflictSteps(target);
@@ -35,7 +38,7 @@ function faultStep(experiment, target, title) {
  */
 async function writeAndShow(opened, node, key, value) {
   const target = { key: parseKey(key), node };
-  const failure = await enqueueWrite(STORE, target, async () => {
+  const failure = await enqueueWrite(EXPERIMENT_STORE, target, async () => {
     await writeKey(target, value, null);
   });
   if (failure !== null) {

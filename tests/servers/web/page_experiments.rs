@@ -148,5 +148,6 @@ fn do_step(browser: &Browser, progress: &str, title: &str) -> String {
 
     let said = browser.text("#experiment-message");
     browser.click("#experiment-next");
+    assert_eq!(browser.text("#editor-message .bad"), "", "an error has outlived its step");
     said
 }
