@@ -248,6 +248,31 @@ impl Browser {
         self.wait_until(&format!("byId('value').value === '{value}'"));
     }
 
+    /// Keeps the page's requests whose URL ends with `suffix` from reaching the server.
+    pub fn hold_requests(&self, suffix: &str) {
+        self.run(&format!(
+            "const send = window.fetch;
+             const gate = Promise.withResolvers();
+             window.held = {{ gate, responses: [] }};
+             window.fetch = (url, options) => {{
+               if (window.held.gate !== gate || !url.endsWith({suffix:?})) {{
+                 return send(url, options);
+               }}
+               held.responses.push(gate.promise.then(() => send(url, options)));
+               return held.responses.at(-1);
+             }};"
+        ));
+    }
+
+    /// Ends [`Self::hold_requests`], and waits until the server has responded to those requests.
+    pub fn send_held_requests(&self) {
+        let was_any_held = self.run(
+            "held.gate.resolve();
+             return Promise.all(held.responses).then(responses => responses.length > 0);",
+        );
+        assert_eq!(was_any_held, true);
+    }
+
     /// A screen reader announces text that is written into a live region, even if it is the same.
     #[track_caller]
     pub fn assert_redrawing_announces_nothing(&self) {

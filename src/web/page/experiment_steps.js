@@ -37,6 +37,11 @@ function faultStep(experiment, target, title) {
  * the editor alone if the user has unsaved text there, or has closed the experiment meanwhile.
  */
 async function writeAndShow(opened, node, key, value) {
+  // The user may close the experiment between the two writes of a step.
+  if (opened !== activeExperiment) {
+    throw new Error("the experiment has been closed");
+  }
+
   const target = { key: parseKey(key), node };
   const failure = await enqueueWrite(EXPERIMENT_STORE, target, async () => {
     await writeKey(target, value, null);

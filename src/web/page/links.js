@@ -9,6 +9,9 @@
 /** The states that a node reports for a link, from worst to best. */
 const LINK_STATES = ["partitioned", "refused", "connecting", "syncing", "live"];
 
+/** The page's last change to each end of a link, as `{ action, request }`. */
+const lastLinkChanges = new Map();
+
 /** Returns the state of a node's link to one of its `status.peers`, without the reason for a refusal. */
 function linkState(status, peer) {
   return status.cut_peers?.includes(peer.id) ? "partitioned" : peer.state.split(":")[0];
@@ -63,8 +66,8 @@ function areAllLinksLive() {
 async function setLinks(links, action) {
   const requests = [];
   for (const { a, b } of links) {
-    requests.push(setLinkEnd(a, b, action));
-    requests.push(setLinkEnd(b, a, action));
+    requests.push(enqueueLinkChange(a, b, action));
+    requests.push(enqueueLinkChange(b, a, action));
   }
 
   const outcomes = await Promise.allSettled(requests);
@@ -75,6 +78,15 @@ async function setLinks(links, action) {
     throw failure.reason;
   }
   return "";
+}
+
+/** Waits for the previous change to this end. If a heal overtook a slow cut, the link would stay cut. */
+function enqueueLinkChange(from, to, action) {
+  const end = `${idOf(from)} ${idOf(to)}`;
+  const previous = lastLinkChanges.get(end)?.request;
+  const request = Promise.allSettled([previous]).then(() => setLinkEnd(from, to, action));
+  lastLinkChanges.set(end, { action, request });
+  return request;
 }
 
 async function setLinkEnd(from, to, action) {
@@ -119,7 +131,9 @@ async function setLinksAndReport(links, action) {
 }
 
 function healAllLinks() {
-  if (isAnyLinkCut()) {
+  // The polls do not show a cut that is still on its way.
+  const hasRequestedCut = [...lastLinkChanges.values()].some(change => change.action === "cut");
+  if (hasRequestedCut || isAnyLinkCut()) {
     setLinksAndReport(nodes.flatMap(linksOf), "heal");
   }
 }

@@ -4,7 +4,7 @@
 //! clock instead of waiting for a deadline.
 
 use super::editor_page::EditorPage;
-use crate::common::{WAIT_TIMEOUT, assert_has, assert_like};
+use crate::common::{WAIT_TIMEOUT, assert_has, assert_like, wait_until};
 
 #[test]
 #[ignore = "drives a browser"]
@@ -28,8 +28,10 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_an_invalid_ttl_stores_nothing,
         check_that_a_reload_swallows_no_typing,
         check_that_a_warning_is_announced_once,
-        // This comes last, because an experiment heals the link.
         check_that_an_experiment_keeps_typed_text,
+        check_that_a_closed_experiment_sends_no_write,
+        // This comes last, because it heals the link.
+        check_that_closing_an_experiment_heals_a_late_cut,
     ] {
         page.reset();
         check(&mut page);
@@ -254,8 +256,7 @@ fn check_that_a_warning_is_announced_once(page: &mut EditorPage) {
 
 fn check_that_an_experiment_keeps_typed_text(page: &mut EditorPage) {
     page.agree_to("Discard them?");
-    page.browser.wait_for_text("#conflict-experiment", "Conflict experiment");
-    page.click("conflict-experiment");
+    open_experiment_at(page, "Store green");
 
     page.click_and_hold("experiment-run", "PUT", "succeeds");
     page.enter("value", "typed");
@@ -264,6 +265,40 @@ fn check_that_an_experiment_keeps_typed_text(page: &mut EditorPage) {
 
     page.press("experiment-run");
     assert_eq!(page.field("name"), "colour");
+}
+
+fn check_that_a_closed_experiment_sends_no_write(page: &mut EditorPage) {
+    open_experiment_at(page, "Store both");
+    page.click_and_hold("experiment-run", "PUT", "succeeds");
+    page.click("experiment-close");
+    page.release();
+
+    assert_ne!(page.local.query("GET colour"), "'blue'");
+    assert_ne!(page.remote.query("GET colour"), "'blue'");
+}
+
+fn check_that_closing_an_experiment_heals_a_late_cut(page: &mut EditorPage) {
+    page.local.check("HEAL -> +OK");
+    page.remote.check("HEAL -> +OK");
+    page.browser.wait_until("areAllLinksLive()");
+
+    open_experiment_at(page, "Cut off");
+    page.browser.hold_requests("/silence");
+    page.click("experiment-run");
+    page.click("experiment-close");
+    page.browser.send_held_requests();
+
+    page.local.set("k", "after the cut");
+    wait_until("the link works", || page.remote.query("GET k") == "'after the cut'");
+}
+
+/// Opens the conflict experiment at the step whose button begins with `label`.
+fn open_experiment_at(page: &EditorPage, label: &str) {
+    page.browser.wait_for_text("#conflict-experiment", "Conflict experiment");
+    page.click("conflict-experiment");
+    page.browser.run(&format!(
+        "goToStep(activeExperiment.steps.findIndex(step => step.button.startsWith({label:?})))"
+    ));
 }
 
 /// Lets the deadline of `k` pass, and presses `button` twice: to refuse, and to agree.
