@@ -33,6 +33,9 @@ let lastEventNumber = 0;
 /** For each fault and each single write, the `cluster` that the page had seen last, if there was one. */
 const clusterBeforeEvent = new WeakMap();
 
+/** The changes that the page has requested and `cluster` may not show yet, each as `{ hasEnded }`. */
+let unseenChanges = [];
+
 async function sendRequest(path, method) {
   const signal = AbortSignal.timeout(method === "GET" ? POLL_TIMEOUT_MS : ACTION_TIMEOUT_MS);
   const response = await fetch(BASE_URL + path, { method, signal });
@@ -43,6 +46,9 @@ async function sendRequest(path, method) {
 }
 
 async function pollCluster() {
+  // A change that ends during this poll may be missing from its response.
+  const endedChanges = unseenChanges.filter(change => change.hasEnded);
+
   // The clients rest for as long as the polls say that a replay is open.
   const replaying = replay === null ? "" : "&replaying";
   const query = `after=${lastEventNumber}&lab_start=${labRun?.firstAttempt ?? 0}${replaying}`;
@@ -63,6 +69,7 @@ async function pollCluster() {
     }
   }
   cluster = state;
+  unseenChanges = unseenChanges.filter(change => !endedChanges.includes(change));
   events = events.sort((a, b) => a.at_us - b.at_us).slice(-EVENTS_MAX);
 }
 
@@ -80,11 +87,21 @@ async function act(path) {
   }
 }
 
+/** Like `act`, for an action whose effect lasts, and which the next lab may have to undo. */
+async function changeCluster(path) {
+  const change = { hasEnded: false };
+  unseenChanges.push(change);
+
+  const hasSucceeded = await act(path);
+  change.hasEnded = true;
+  return hasSucceeded;
+}
+
 /** Injects or repairs a fault. Its effect is in the present, so that is what the page shows. */
 function changeFaults(path) {
   returnToPresent();
   scrollToResult();
-  return act(path);
+  return changeCluster(path);
 }
 
 /** `action` is "kill", "restart", "pause" or "resume". */
@@ -104,7 +121,7 @@ async function actOnAllLinks(port, action) {
 
 /** `action` is "pause" or "resume". */
 function actOnClients(action) {
-  return act(`/clients/${action}`);
+  return changeCluster(`/clients/${action}`);
 }
 
 /** Returns the id that the clients' next request will get. */

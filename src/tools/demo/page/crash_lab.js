@@ -70,15 +70,17 @@ function findCrashLabStage({ port, crash, missed }) {
   };
 }
 
-/** Stops at a step that fails, so that its error stays on the screen. */
+/** Stops at a step that fails, so that its error stays on the screen, or if the viewer leaves the lab. */
 async function giveHeadStart(port, partner) {
+  const run = labRun;
+
   const isPartnerDown = isDown(partner) || await actOnNode(partner.port, "kill");
-  if (!isPartnerDown) {
+  if (!isPartnerDown || run !== labRun) {
     return;
   }
 
   const isHealed = await actOnAllLinks(port, "heal");
-  if (isHealed) {
+  if (isHealed && run === labRun) {
     await actOnNode(partner.port, "restart");
   }
 }

@@ -29,7 +29,11 @@ const answeredLabs = new Set();
 /** When the introduction, the lab or the summary was opened. Earlier faults are not part of it. */
 let openedAtUs = null;
 
+/** The function that `setUpCluster` has yet to call, or null. */
+let waitingSetup = null;
+
 function resetGuide() {
+  waitingSetup = null;
   introduction = null;
   labRun = null;
   isSummaryOpen = false;
@@ -39,13 +43,35 @@ function resetGuide() {
   unpinLogs();
 }
 
+/**
+ * Calls `setup` once the polls show the viewer's earlier changes. Say the viewer cuts off a node, and opens
+ * another lab while that request is on its way. An immediate repair would find nothing to heal.
+ */
+function setUpCluster(setup) {
+  if (unseenChanges.length > 0) {
+    waitingSetup = setup;
+  } else {
+    waitingSetup = null;
+    setup();
+  }
+}
+
+function repairAndPause() {
+  repairEverything();
+  actOnClients("pause");
+}
+
+function repairAndResume() {
+  repairEverything();
+  actOnClients("resume");
+}
+
 /** Goes to a step of the introduction. If that is open already, the viewer's write stays in view. */
 function openIntroduction(stepIndex) {
   if (introduction === null) {
     resetGuide();
     introduction = createIntroduction();
-    repairEverything();
-    actOnClients("pause");
+    setUpCluster(repairAndPause);
   }
   introduction.stepIndex = stepIndex;
   returnToPresent();
@@ -63,14 +89,13 @@ function findLastIndexOfCluster() {
 function openSummary() {
   resetGuide();
   isSummaryOpen = true;
-  repairEverything();
-  actOnClients("resume");
+  setUpCluster(repairAndResume);
 }
 
 /** Shows the running cluster, without the introduction or a lab. */
 function openFreePlay() {
   resetGuide();
-  actOnClients("resume");
+  setUpCluster(() => actOnClients("resume"));
   byId("guide-action").focus({ preventScroll: true });
 }
 
@@ -78,8 +103,7 @@ function openFreePlay() {
 function openLab(lab) {
   resetGuide();
   labRun = createLabRun(lab);
-  repairEverything();
-  actOnClients("resume");
+  setUpCluster(repairAndResume);
 }
 
 function createLabRun(lab) {
@@ -106,6 +130,11 @@ function updateGuide() {
     startGuide();
     replacePlace();
   }
+  if (waitingSetup !== null) {
+    // A fault that arrives late is not part of what the viewer has opened since.
+    openedAtUs = cluster.now_us;
+    setUpCluster(waitingSetup);
+  }
 
   const injections = injectionsSinceOpening();
   if (injections.length > 0) {
@@ -115,7 +144,7 @@ function updateGuide() {
   if (introduction !== null) {
     updateIntroduction();
   }
-  if (labRun !== null) {
+  if (labRun !== null && waitingSetup === null) {
     updateLabRun(injections);
   }
   pushPlace();
@@ -381,6 +410,9 @@ function chooseExplanationLabel() {
 /** Returns the buttons that go with a verdict or an explanation. */
 function chooseNextAction() {
   const offersReplay = isRaftMode();
+  if (waitingSetup !== null) {
+    return { offersReplay, button: "Waiting for your last action", action: null };
+  }
   if (hasFaults()) {
     return { offersReplay, button: describeRepair(), action: isLabWaiting() ? null : repairEverything };
   }

@@ -238,6 +238,49 @@ fn a_slow_action_looks_busy_and_ends_with_its_lab() {
     }
 }
 
+#[test]
+#[ignore = "drives a browser"]
+fn a_slow_action_of_the_crash_lab_stops_after_its_current_request() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    let [laggard, partner, _] = demo.ports;
+    browser.click("#crash-lab");
+
+    let paths = browser.run(&format!(
+        "const paths = [];
+         act = async path => {{ paths.push(path); return true; }};
+
+         const ended = giveHeadStart({laggard}, nodeAt({partner}));
+         byId('hang-lab').click();
+         paths.length = 0;
+         return ended.then(() => paths);"
+    ));
+
+    assert_eq!(paths, json!([]));
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn a_slow_action_that_arrives_in_the_next_lab_is_undone() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+
+    for (button, request) in [("#guide-action", "/cut"), ("#send-write", "/clients/pause")] {
+        browser.click("#partition-lab");
+        wait_for_part(&browser, "#guide-action", "Cut off");
+        browser.hold_requests(request);
+        browser.press_enter(button);
+        browser.wait_until("held.responses.length > 0");
+
+        browser.click("#hang-lab");
+        browser.send_held_requests();
+
+        wait_until(&format!("{request} is undone"), || {
+            let state = demo.state();
+            state["cuts"] == json!([]) && state["counter"]["is_paused"] == false
+        });
+        browser.wait_for_text("#guide-action", "Pause the leader");
+    }
+}
+
 /// Anyone who can write to the store chooses what the page displays.
 #[test]
 #[ignore = "drives a browser"]
