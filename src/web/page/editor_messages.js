@@ -2,9 +2,10 @@
 //
 // With a single line, the response to a Get would replace the news that another key's write has failed. So
 // there is a *status*, which is about the key in the form, and a *report* for each write, which names its
-// key. No response removes the report of a failure: only a later action of the user does.
+// key. A failure is shown until the next write of its key starts, or until its experiment moves on. Once it
+// has been shown for `FAILURE_SHOWN_MIN_MS`, any other Get, New or write dismisses it too.
 
-/** A failure stays at least this long, because it may appear just before the user's next click. */
+/** A failure may appear just before the user's next click, which must not dismiss it unread. */
 const FAILURE_SHOWN_MIN_MS = 10_000;
 
 /** A longer key is shortened in a message, in a question and on a button. */

@@ -63,7 +63,8 @@ async function runCurrentStep() {
   const opened = activeExperiment;
   const step = opened.steps[opened.stepIndex];
 
-  // Discard now what the user agrees to discard. Any text that a response finds was then typed later.
+  // Clear the form before sending the requests. If the form has unsaved text when a response arrives, the
+  // user has typed that text since, and `writeAndShow` keeps it.
   if (step.usesEditor && isDirty()) {
     if (!confirmDiscard()) {
       showOutcome(byId("experiment-message"), new Error("Store or discard your changes in the editor first"));

@@ -76,7 +76,8 @@ async function readKey(target, bytesMax = Infinity) {
 
 /**
  * The header `Ttl` is rounded up, and counts from an unknown moment between the request and the response. The
- * key's record has the exact deadline, but by the node's clock. So believe the record as far as `Ttl` allows.
+ * key's record has the exact deadline, but by the node's clock. That clock may differ from the browser's, so
+ * this clamps the record's deadline to the earliest and the latest time that `Ttl` can mean.
  */
 async function findDeadline({ key, node }, response, requestedAt) {
   if (!response.headers.has("Ttl")) {

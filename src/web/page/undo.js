@@ -1,11 +1,12 @@
 // Delete and Undo.
 //
-// Delete asks nothing, so Undo is the only protection against a wrong click. Delete first reads the value,
-// and the page keeps that *copy*, whichever key or node the user goes on to.
+// Delete usually asks for no confirmation, so Undo is the protection against a wrong click. Delete first
+// reads the value, and the page keeps that *copy*, whichever key or node the user goes on to.
 //
 // - A copy is dropped only when it has been restored, or when a later click has deleted another value. So
-//   there is usually one. But if two deletes overlap, or the outcome of one is unknown, the page cannot tell
-//   which value was deleted last, and offers both.
+//   there is usually one.
+// - The page keeps several copies if it cannot tell which value was deleted last. That happens when two
+//   deletes run at the same time, or when the response to a delete is lost.
 // - Undo restores only a key that it has just found missing.
 
 /** The copies, newest first and at most one for each key, as `{ key, bytes, version, deadline, wasSent }`. */
@@ -97,7 +98,8 @@ async function undoDelete(copy) {
     return;
   }
 
-  // If this has to wait for another delete of the key, that is the delete to undo.
+  // A second delete of this key may be ahead in the queue, and will replace the copy. So look the copy up
+  // again after the wait.
   const failure = await enqueueWrite(RESTORE, target, () => restore(target, findCopy(copy.key) ?? copy));
   if (failure === null && isCurrentKey(target.key) && !isDirty()) {
     loadValue(target);

@@ -1,8 +1,10 @@
-// Runs the page's writes, in the order of their clicks for each key.
+// Sends the page's writes, in the order of their clicks for each key.
 //
 // Delete reads the value before it deletes. If that read is slow, a Put that is pressed later could overtake
 // the delete, and be deleted too. So a write waits for the earlier writes of its key, and so does Get.
 // Different keys never wait for each other.
+//
+// A write that times out ends the wait, although it may still take effect after the next write.
 //
 // Every write is shown from its click until it ends, and a failure is reported with its key.
 

@@ -234,7 +234,7 @@ function renderGuide() {
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
 }
 
-/** The duration is not live, or a screen reader would repeat the title every second. */
+/** The duration's element has `aria-live="off"`, so a screen reader does not announce it every second. */
 function renderGuideTitle({ title, duration = "" }) {
   const [titleElement, durationElement] = byId("guide-title").children;
   setText(titleElement, title);
