@@ -211,13 +211,15 @@ fn the_rest_of_a_paste_is_not_sent_after_an_unclosed_quote() {
 fn a_line_that_replaces_the_rest_of_a_paste_is_not_held_back() {
     let fixture = PromptFixture::new();
 
-    for erase in [CTRL_C, CTRL_U] {
+    // Only what is typed at an empty prompt counts as a new line. Ctrl-C first redraws the
+    // cancelled line, which also begins with `> `, so the empty prompt is the one after `^C`.
+    for (erase, empty_prompt) in [(CTRL_C, "^C\n> "), (CTRL_U, "> ")] {
         let mut terminal = fixture.open();
         terminal.type_keys(&format!("{PASTE_START}SELECT 16\rFLUSHDB{PASTE_END}"));
         terminal.wait_for("FLUSHDB");
 
         terminal.type_keys(erase);
-        terminal.wait_for("> ");
+        terminal.wait_for(empty_prompt);
         terminal.type_keys("PING\r");
         terminal.wait_for("Response: PONG");
     }
