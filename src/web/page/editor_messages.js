@@ -5,6 +5,8 @@
 // key. A failure is shown until the next write of its key starts, or until its experiment moves on. Once it
 // has been shown for `FAILURE_SHOWN_MIN_MS`, any other Get, New or write dismisses it too.
 
+// @ts-check
+
 /** A failure may appear just before the user's next click, which must not dismiss it unread. */
 const FAILURE_SHOWN_MIN_MS = 10_000;
 

@@ -9,6 +9,8 @@
 // - The form is read-only if the text area cannot show the value exactly. Otherwise Put would store bytes
 //   that differ from what the user saw.
 
+// @ts-check
+
 /** How many bytes of a binary value are shown in hexadecimal. */
 const BINARY_PREVIEW_BYTES = 64;
 
@@ -23,6 +25,9 @@ const LOADING = "loading";
 
 const READ_FAILED_REASON = "Not editable here: the value could not be read. Press Get to try again.";
 
+const valueField = /** @type {HTMLTextAreaElement} */ (byId("value"));
+const putButton = /** @type {HTMLButtonElement} */ (byId("put"));
+
 /** Why the text area must not be edited or stored, or "" if it may. */
 let readOnlyReason = "";
 
@@ -33,7 +38,7 @@ let savedText = "";
 let formClaim = null;
 
 function claimForm() {
-  formClaim = { text: byId("value").value, ttl: captureTtl(), isReloading: false };
+  formClaim = { text: valueField.value, ttl: captureTtl(), isReloading: false };
   return formClaim;
 }
 
@@ -47,12 +52,12 @@ function isEditable() {
 
 function setEditorText(text) {
   savedText = text;
-  byId("value").value = text;
+  valueField.value = text;
 }
 
 /** Whether the form has changes that are not stored. */
 function isDirty() {
-  return isEditable() && (byId("value").value !== savedText || isTtlEdited());
+  return isEditable() && (valueField.value !== savedText || isTtlEdited());
 }
 
 /** Returns whether the form may be overwritten, and asks the user if it has unsaved changes. */
@@ -66,9 +71,9 @@ function makeEditable() {
 
 function setReadOnlyReason(reason) {
   readOnlyReason = reason;
-  byId("value").readOnly = reason !== "";
-  byId("ttl").readOnly = reason !== "";
-  byId("put").disabled = reason !== "";
+  valueField.readOnly = reason !== "";
+  ttlField.readOnly = reason !== "";
+  putButton.disabled = reason !== "";
 
   let notice = reason === LOADING ? "" : reason;
   if (selectedKey && !selectedKey.isPlainText) {
@@ -139,7 +144,7 @@ function markDeleted(claim) {
     return;
   }
 
-  const hasTypedSince = byId("value").value !== claim.text || byId("ttl").value !== claim.ttl.text;
+  const hasTypedSince = valueField.value !== claim.text || ttlField.value !== claim.ttl.text;
   if (hasTypedSince) {
     savedText = "";
   } else {
@@ -174,7 +179,7 @@ function showLoadedValue(claim, target, value) {
     offerDownload(target, "it is too long to show");
   } else if (isBinary) {
     offerDownload(target, "it is not text");
-  } else if (byId("value").value !== text) {
+  } else if (valueField.value !== text) {
     // A text area turns both CR and CR LF into LF.
     offerDownload(target, "editing would change its line endings (CR)");
   } else if (CONTROL_CHARS.test(text)) {

@@ -4,6 +4,8 @@
 // the form again after an `await` would now delete the wrong key. So an action takes its *target*,
 // `{ key, node }`, once, at the click (see `currentTarget`). Nothing in this file looks at the document.
 
+// @ts-check
+
 /** Later actions on a key wait for a write (write_queue.js), so no request may hang forever. */
 const KEY_REQUEST_TIMEOUT_MS = 60_000;
 
@@ -28,7 +30,7 @@ function urlOf({ key, node }) {
 }
 
 /** Returns the successful response, or null if the key has no value. Throws in any other case. */
-async function requestKey(target, { method = "GET", query = "", body } = {}) {
+async function requestKey(target, { method = "GET", query = "", body = null } = {}) {
   checkKey(target.key);
 
   const signal = AbortSignal.timeout(KEY_REQUEST_TIMEOUT_MS);

@@ -5,6 +5,8 @@
 // overwriting a version that it has not loaded. It learns of such a version from the inspector's polls, so it
 // can miss a very recent one. The write itself is not conditional.
 
+// @ts-check
+
 /** How long a Raft follower may take to apply a write that it has forwarded to the leader. */
 const APPLY_GRACE_MS = 1000;
 
@@ -62,7 +64,7 @@ function confirmOverwrite() {
   }
 
   const { record } = selectedNode();
-  const removesExpiry = isLiveRecord(record) && record.end_ms !== null && byId("ttl").value.trim() === "";
+  const removesExpiry = isLiveRecord(record) && record.end_ms !== null && ttlField.value.trim() === "";
   const question = removesExpiry ? "Overwrite it, and remove its expiry?" : "Overwrite it?";
   const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
   return confirm(`${warning} ${question}`);

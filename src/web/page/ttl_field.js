@@ -4,6 +4,10 @@
 // edits it for 20. Put must send neither "never" nor 60, but 40. So a *loaded* number stands for a deadline,
 // and belongs to its key. A number that the user has *edited* counts from the Put.
 
+// @ts-check
+
+const ttlField = /** @type {HTMLInputElement} */ (byId("ttl"));
+
 /** The field's text when it was last loaded or stored, or null if any text counts as an edit. */
 let savedTtlText = "";
 
@@ -13,23 +17,23 @@ let savedDeadline = null;
 function showDeadline(deadline) {
   savedDeadline = deadline;
   savedTtlText = deadline === null ? "" : String(secondsUntil(deadline));
-  byId("ttl").value = savedTtlText;
+  ttlField.value = savedTtlText;
 }
 
 function isTtlEdited() {
-  return byId("ttl").value !== savedTtlText;
+  return ttlField.value !== savedTtlText;
 }
 
 /** Clears a loaded number, and keeps an edited one. */
 function detachTtl() {
-  const typedText = isTtlEdited() ? byId("ttl").value : "";
+  const typedText = isTtlEdited() ? ttlField.value : "";
   showDeadline(null);
-  byId("ttl").value = typedText;
+  ttlField.value = typedText;
 }
 
 /** Returns the field as it is now, for the functions below. */
 function captureTtl() {
-  return { text: byId("ttl").value, isEdited: isTtlEdited(), deadline: savedDeadline };
+  return { text: ttlField.value, isEdited: isTtlEdited(), deadline: savedDeadline };
 }
 
 /** Returns the deadline of a value that is stored now, or null for none. Throws if the text is invalid. */
@@ -50,7 +54,7 @@ function deadlineOf({ text, isEdited, deadline }) {
 
 /** Notes that `ttl` has been stored as `deadline`. What the user has typed since then remains an edit. */
 function markTtlStored(ttl, deadline) {
-  if (byId("ttl").value === ttl.text) {
+  if (ttlField.value === ttl.text) {
     showDeadline(deadline);
   } else {
     savedTtlText = null;
@@ -59,7 +63,7 @@ function markTtlStored(ttl, deadline) {
 
 function initTtlField() {
   // Typing 60 over a loaded 60 is an edit too: it asks for a new minute.
-  byId("ttl").addEventListener("input", () => {
+  ttlField.addEventListener("input", () => {
     if (savedDeadline !== null) {
       savedTtlText = null;
     }

@@ -9,6 +9,8 @@
 //   deletes run at the same time, or when the response to a delete is lost.
 // - Undo restores only a key that it has just found missing.
 
+// @ts-check
+
 /** The copies, newest first and at most one for each key, as `{ key, bytes, version, deadline, wasSent }`. */
 let deletedCopies = [];
 
@@ -153,7 +155,7 @@ function keepCopy(copy) {
 }
 
 function dropCopies(copies) {
-  const focused = document.activeElement;
+  const focused = /** @type {HTMLElement} */ (document.activeElement);
   deletedCopies = deletedCopies.filter(copy => !copies.includes(copy));
   renderUndoButtons();
 

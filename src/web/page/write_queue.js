@@ -8,6 +8,8 @@
 //
 // Every write is shown from its click until it ends, and a failure is reported with its key.
 
+// @ts-check
+
 /** The kinds of write, with the words for one that is running, has succeeded, and has failed. */
 const STORE = { running: "Storing", done: "Stored", failed: "Could not store" };
 const DELETE = { running: "Deleting", done: "Deleted", failed: "Could not delete" };

@@ -57,7 +57,7 @@ function setAddressText(element, address) {
  * Existing children are reused. Rebuilding the list would lose the keyboard focus, and would lose a
  * click if a button were replaced between the press and the release.
  */
-function syncChildren(parent, items, { keyOf, create, update }) {
+function syncChildren(parent, items, { keyOf, create, update = null }) {
   // A child that is moved loses the focus, and is announced again in a live region. Removing the obsolete
   // children first lets the others stay where they are.
   const wantedKeys = new Set(items.map(item => String(keyOf(item))));
