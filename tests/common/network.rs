@@ -26,29 +26,55 @@ use super::{Server, have, have_privilege};
 /// The number of /30 subnets that client links choose from. They all fit in 198.19.0.0/16.
 const CLIENT_SUBNETS: usize = 16_000;
 
+/// How many subnets a client link tries. This is far more than other test processes use at once.
+const SUBNET_ATTEMPTS_MAX: usize = 500;
+
 /// A set of machines connected by a bridge. It is removed when dropped.
 #[derive(Debug)]
 pub struct Network {
-    /// The prefix of this network's namespaces, and of its interfaces on the host.
+    /// The prefix of this network's namespaces.
     name: String,
-    /// One link for each machine.
+    machine_count: usize,
+    /// One link for each machine that has been created.
     client_links: Vec<ClientLink>,
 }
 
-/// The IP addresses at the two ends of the link between the test process and a machine.
+/// The link between the test process and a machine.
 #[derive(Debug)]
 struct ClientLink {
+    /// The name of the link's end in the host's namespace.
+    host_interface: String,
     test_ip: String,
     machine_ip: String,
 }
 
 impl ClientLink {
-    /// Returns the two usable addresses of the /30 subnet with this number.
+    /// Creates a link to the namespace `machine`, and reserves a subnet for it.
+    ///
+    /// All test processes share the host's routes, so two links in one subnet would send a client
+    /// to another test's machine. The kernel allows that, but refuses two interfaces with one name.
+    /// So the interface is named after its subnet.
+    fn create(machine: &str) -> ClientLink {
+        static NEXT_SUBNET: AtomicUsize = AtomicUsize::new(0);
+
+        for _ in 0..SUBNET_ATTEMPTS_MAX {
+            let subnet = NEXT_SUBNET.fetch_add(1, Ordering::Relaxed) % CLIENT_SUBNETS;
+            let link = ClientLink::in_subnet(subnet);
+            let name = &link.host_interface;
+            if run_ip(&format!("link add name {name} type veth peer name door netns {machine}")) {
+                return link;
+            }
+        }
+        panic!("cannot create a link to {machine}; see `ip netns` for what killed tests have left");
+    }
+
+    /// Returns the interface name and the two usable addresses of the /30 subnet with this number.
     fn in_subnet(subnet: usize) -> ClientLink {
-        let offset = (subnet % CLIENT_SUBNETS) * 4;
+        let offset = subnet * 4;
         let third_octet = offset / 256;
         let fourth_octet = offset % 256;
         ClientLink {
+            host_interface: format!("kvdoor{subnet}"),
             test_ip: format!("198.19.{third_octet}.{}", fourth_octet + 1),
             machine_ip: format!("198.19.{third_octet}.{}", fourth_octet + 2),
         }
@@ -56,8 +82,8 @@ impl ClientLink {
 }
 
 impl Network {
-    /// Creates a network of at most eight machines. If that fails, usually because the test does
-    /// not run as root, reports a skip and returns `None`.
+    /// Creates a network. If that fails, usually because the test does not run as root,
+    /// reports a skip and returns `None`.
     pub fn create(machine_count: usize) -> Option<Network> {
         static NETWORKS_CREATED: AtomicUsize = AtomicUsize::new(0);
 
@@ -65,17 +91,10 @@ impl Network {
             return None;
         }
 
-        // All tests share the host's namespace, so derive names and subnets from the process id
-        // and a counter to make collisions unlikely.
         let pid = std::process::id();
         let sequence = NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed);
-        let letter = char::from(b'a' + (sequence % 26) as u8);
-        let first_subnet = (pid as usize * 4 + sequence) * 8;
-        let subnets = first_subnet..first_subnet + machine_count;
-        let network = Network {
-            name: format!("kv{pid}{letter}"),
-            client_links: subnets.map(ClientLink::in_subnet).collect(),
-        };
+        let name = format!("kv{pid}-{sequence}");
+        let mut network = Network { name, machine_count, client_links: Vec::new() };
 
         // An earlier process with the same id may have been killed before it could clean up.
         network.remove();
@@ -96,14 +115,12 @@ impl Network {
     }
 
     /// Creates a machine and its two links. Returns whether that succeeded.
-    fn add_machine(&self, index: usize) -> bool {
+    fn add_machine(&mut self, index: usize) -> bool {
         let switch = self.switch_namespace();
         let machine = self.machine_namespace(index);
         let port = format!("port{index}");
-        let host_interface = format!("{}door{index}", self.name);
-        let ClientLink { test_ip, machine_ip } = &self.client_links[index];
 
-        let commands = [
+        let has_peer_link = set_up_with_ip(&[
             format!("netns add {machine}"),
             format!("-n {machine} link set lo up"),
             // The peer link, from the machine to a port of the bridge.
@@ -111,19 +128,25 @@ impl Network {
             format!("-n {switch} link set {port} master bridge up"),
             format!("-n {machine} address add {}/24 dev peers", host(index)),
             format!("-n {machine} link set peers up"),
-            // The client link, from the host to the machine.
-            format!("link add name {host_interface} type veth peer name door netns {machine}"),
+        ]);
+        if !has_peer_link {
+            return false;
+        }
+
+        // The client link, from the host to the machine.
+        self.client_links.push(ClientLink::create(&machine));
+        let ClientLink { host_interface, test_ip, machine_ip } = &self.client_links[index];
+        set_up_with_ip(&[
             format!("address add {test_ip}/30 dev {host_interface}"),
             format!("link set {host_interface} up"),
             format!("-n {machine} address add {machine_ip}/30 dev door"),
             format!("-n {machine} link set door up"),
-        ];
-        set_up_with_ip(&commands)
+        ])
     }
 
     /// Returns the number of machines.
     pub fn machine_count(&self) -> usize {
-        self.client_links.len()
+        self.machine_count
     }
 
     /// Returns the IP address at which the test process reaches machine `index`.
