@@ -168,13 +168,22 @@ impl Browser {
     }
 
     /// Runs `script` in the page as the body of a JavaScript function, and returns its result.
+    /// Panics if it throws, because a test could otherwise pass without having taken this step.
+    #[track_caller]
     pub fn run(&self, script: &str) -> Value {
-        self.call("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
+        let result = self.try_run(script);
+        assert!(result["error"] != "javascript error", "{script}: {}", result["message"]);
+        result
     }
 
-    /// Returns the value of a JavaScript expression.
+    /// Returns the value of a JavaScript expression. If that throws, returns WebDriver's error as
+    /// the value, so that a test can poll for an element that does not exist yet.
     pub fn eval(&self, expression: &str) -> Value {
-        self.run(&format!("return {expression}"))
+        self.try_run(&format!("return {expression}"))
+    }
+
+    fn try_run(&self, script: &str) -> Value {
+        self.call("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// Waits until a JavaScript expression evaluates to `true`.
