@@ -36,8 +36,10 @@ impl UnusedUser {
             return None;
         }
 
+        // With `fs::copy`, a child that another test is starting could inherit the open file, and
+        // running the copy would fail with "Text file busy".
         let program = user.home.path().join("kvstore");
-        fs::copy(binary(), &program).expect("copy the program");
+        run(Command::new("cp").arg(binary()).arg(&program), "").success();
         fs::set_permissions(program, Permissions::from_mode(0o755)).expect("share the program");
         chown(&user.home, Some(id), None).expect("hand over the directory");
         Some(user)
