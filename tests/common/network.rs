@@ -21,13 +21,10 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{Server, have, have_privilege};
+use super::{Server, command_from, have, have_privilege};
 
 /// The number of /30 subnets that client links choose from. They all fit in 198.19.0.0/16.
 const CLIENT_SUBNETS: usize = 16_000;
-
-/// How many subnets a client link tries. This is far more than other test processes use at once.
-const SUBNET_ATTEMPTS_MAX: usize = 500;
 
 /// A set of machines connected by a bridge. It is removed when dropped.
 #[derive(Debug)]
@@ -52,20 +49,26 @@ impl ClientLink {
     /// Creates a link to the namespace `machine`, and reserves a subnet for it.
     ///
     /// All test processes share the host's routes, so two links in one subnet would send a client
-    /// to another test's machine. The kernel allows that, but refuses two interfaces with one name.
-    /// So the interface is named after its subnet.
+    /// to another test's machine. The interface's name therefore serves as a lock on the subnet:
+    /// it contains the subnet's number, and the kernel refuses a name that is in use.
     fn create(machine: &str) -> ClientLink {
         static NEXT_SUBNET: AtomicUsize = AtomicUsize::new(0);
 
-        for _ in 0..SUBNET_ATTEMPTS_MAX {
+        for _ in 0..CLIENT_SUBNETS {
             let subnet = NEXT_SUBNET.fetch_add(1, Ordering::Relaxed) % CLIENT_SUBNETS;
             let link = ClientLink::in_subnet(subnet);
             let name = &link.host_interface;
-            if run_ip(&format!("link add name {name} type veth peer name door netns {machine}")) {
+
+            let line = format!("ip link add name {name} type veth peer name door netns {machine}");
+            let output = command_from(&line).env("LC_ALL", "C").output().expect("run ip");
+            if output.status.success() {
                 return link;
             }
+
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(error.contains("File exists"), "{line}: {error}");
         }
-        panic!("cannot create a link to {machine}; see `ip netns` for what killed tests have left");
+        panic!("all subnets are in use; `ip netns` lists what killed tests have left");
     }
 
     /// Returns the interface name and the two usable addresses of the /30 subnet with this number.
@@ -82,8 +85,8 @@ impl ClientLink {
 }
 
 impl Network {
-    /// Creates a network. If that fails, usually because the test does not run as root,
-    /// reports a skip and returns `None`.
+    /// Creates a network. If the system forbids that, usually because the test does not run as
+    /// root, reports a skip and returns `None`.
     pub fn create(machine_count: usize) -> Option<Network> {
         static NETWORKS_CREATED: AtomicUsize = AtomicUsize::new(0);
 
@@ -114,7 +117,7 @@ impl Network {
         ])
     }
 
-    /// Creates a machine and its two links. Returns whether that succeeded.
+    /// Creates a machine and its two links. Returns `false` if it has reported a skip.
     fn add_machine(&mut self, index: usize) -> bool {
         let switch = self.switch_namespace();
         let machine = self.machine_namespace(index);
