@@ -168,11 +168,12 @@ impl Browser {
     }
 
     /// Runs `script` in the page as the body of a JavaScript function, and returns its result.
-    /// Panics if it throws, because a test could otherwise pass without having taken this step.
+    /// Panics if it fails, because a test could otherwise pass without having taken this step.
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {
         let result = self.try_run(script);
-        assert!(result["error"] != "javascript error", "{script}: {}", result["message"]);
+        let is_webdriver_error = result.get("stacktrace").is_some();
+        assert!(!is_webdriver_error, "{script}: {}", result["message"]);
         result
     }
 

@@ -46,7 +46,7 @@ fn check_that_escaped_keys_can_be_pasted_at_the_prompt(browser: &Browser, server
     for key in &keys {
         connection.set(key, "value");
     }
-    browser.eval("reloadKeyList()");
+    browser.run("return reloadKeyList()");
     browser.wait_until(&format!("keyList.keys.length === {}", keys.len()));
 
     let mut lines = String::new();
@@ -56,7 +56,7 @@ fn check_that_escaped_keys_can_be_pasted_at_the_prompt(browser: &Browser, server
     run(&mut kvstore(format!("client localhost {}", server.port)), lines).success();
 
     connection.check("KEYS * -> []");
-    browser.eval("reloadKeyList()");
+    browser.run("return reloadKeyList()");
 }
 
 fn check_that_another_day_has_its_date(browser: &Browser, connection: &mut RawConnection) {
@@ -84,7 +84,7 @@ fn check_that_long_keys_do_no_harm(browser: &Browser, connection: &mut RawConnec
     for key in ["a line\n".repeat(500), "k".repeat(16_300), "k".repeat(20_000)] {
         connection.check("FLUSHALL -> +OK");
         connection.set(&key, "value");
-        browser.eval("reloadKeyList()");
+        browser.run("return reloadKeyList()");
         browser.select_first_key(&key.replace('\n', r"\n"));
         browser.wait_until("readOnlyReason !== LOADING && !localNode.isPolling");
         browser.run("render()");
@@ -113,7 +113,7 @@ fn check_that_a_long_list_is_a_sample_and_is_refreshed(browser: &Browser, server
     const KEY_COUNT: usize = 7_000;
 
     put_all(server, (0..KEY_COUNT).map(|i| format!("key{i} v")));
-    browser.eval("reloadKeyList()");
+    browser.run("return reloadKeyList()");
     wait_for_text("of a sample of", || browser.text("#key-range"));
 
     server.connect().check("FLUSHALL -> +OK");
