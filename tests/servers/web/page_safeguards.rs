@@ -51,6 +51,9 @@ fn check_that_a_url_names_exactly_one_key(page: &mut EditorPage) {
 }
 
 fn check_that_the_copy_lasts_until_another_value_is_deleted(page: &mut EditorPage) {
+    // If the page knew only the other node's record, the second Delete would copy that value.
+    page.browser.wait_until("inspectedNodes().length === 2");
+
     page.press("delete");
     page.press("delete");
     assert_like(page.messages(), "“k” was already missing on …");

@@ -129,12 +129,13 @@ fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
 fn check_layout(browser: &Browser) {
     let script = "render(); return findLayoutFaults();";
 
-    // The introduction hides the count of lost writes until its last step.
     browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
     assert_eq!(browser.run(script), json!([]), "on a projector");
+    wait_for_next_poll(browser);
+
+    // The introduction hides the count of lost writes until its last step.
     if browser.eval("introduction === null") == true {
-        browser.run("scrollTo(0, 0); scrollToResult()");
-        assert_in_view(browser, &["#nodes", "#lost"]);
+        assert_in_view_after(browser, "scrollTo(0, 0); scrollToResult();", &["#nodes", "#lost"]);
     }
 
     check_at_every_width(browser, script);
@@ -159,19 +160,33 @@ fn check_at_every_width(browser: &Browser, script: &str) {
     for width in WIDTHS {
         browser.set_viewport(width, LAPTOP_HEIGHT);
         assert_eq!(browser.run(script), json!([]), "at {width} pixels");
-
-        // On a busy machine, the script can outlast a poll's timeout. An alert then covers the page
-        // until the next poll.
-        browser.wait_until(&format!("cluster.now_us > {}", browser.eval("cluster.now_us")));
+        wait_for_next_poll(browser);
     }
+}
+
+/// On a busy machine, a script can outlast a poll's timeout. An alert then covers the page until
+/// the next poll.
+fn wait_for_next_poll(browser: &Browser) {
+    browser.wait_until(&format!("cluster.now_us > {}", browser.eval("cluster.now_us")));
 }
 
 #[track_caller]
 fn assert_in_view(browser: &Browser, selectors: &[&str]) {
+    assert_in_view_after(browser, "", selectors);
+}
+
+/// Runs `statements` and measures in one script, so that the page cannot be redrawn in between.
+#[track_caller]
+fn assert_in_view_after(browser: &Browser, statements: &str, selectors: &[&str]) {
     let height = browser.eval("innerHeight").as_f64().unwrap();
-    for selector in selectors {
-        let rect =
-            browser.eval(&format!("document.querySelector('{selector}').getBoundingClientRect()"));
+    let rects = browser.run(&format!(
+        "{statements}
+         const elements = {selectors:?}.map(selector => document.querySelector(selector));
+         return elements.map(element => element.getBoundingClientRect());"
+    ));
+
+    for (index, selector) in selectors.iter().enumerate() {
+        let rect = &rects[index];
         let top = rect["top"].as_f64().unwrap();
         let bottom = rect["bottom"].as_f64().unwrap();
         assert!(0.0 <= top && top < bottom && bottom <= height, "{selector}: {rect}");
