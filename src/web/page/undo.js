@@ -32,8 +32,8 @@ async function deleteValue() {
 }
 
 /**
- * In eventual mode, a delete on `node` also destroys a value that has not reached `node` yet. If the polls
- * found the current key missing there, returns the node with the newest such value, or else `undefined`.
+ * In eventual mode, a delete on `node` also destroys a value that has not reached `node` yet. Unless a poll
+ * has found the current key there, returns the node with the newest such value, or else `undefined`.
  */
 function findOtherHolder(node) {
   const holders = nodes.filter(({ record }) => isLiveRecord(record) && !hasPassed(record.end_ms));
