@@ -208,8 +208,21 @@ fn save_membership(
     file_on_disk: &Mutex<NodeFile>,
     membership: &SavedMembership,
 ) -> Result<()> {
-    durability.log.save_stable_watermark(membership.stable_watermark)?;
+    // A read-only log cannot save the watermark, although the disk may have space for a small file.
+    // Save `node` anyway, or a removed node would forget its ban, and accept writes after a restart.
+    // Nothing in `node` depends on the watermark, or on the fsync that precedes it.
+    let watermark_result = durability.log.save_stable_watermark(membership.stable_watermark);
+    let node_file_result = save_node_file(durability, file_on_disk, membership);
 
+    watermark_result.and(node_file_result)
+}
+
+/// Saves all of `membership` except its watermark, which is in the manifest.
+fn save_node_file(
+    durability: &Durability,
+    file_on_disk: &Mutex<NodeFile>,
+    membership: &SavedMembership,
+) -> Result<()> {
     let mut members = Vec::new();
     for member in &membership.list.members {
         let mut text = encode_member(member);
@@ -221,7 +234,7 @@ fn save_membership(
     let node_id = durability.node_file.node_id;
     let file = NodeFile { node_id, members, bans: membership.list.bans.clone() };
 
-    // Often only the watermark has changed, and that is in another file.
+    // Often only the watermark has changed.
     let mut file_on_disk = lock(file_on_disk);
     if *file_on_disk != file {
         durability.save_node_file(&file)?;

@@ -1,9 +1,10 @@
 //! What a node saves about its cluster must be what it finds after a power loss.
 //!
 //! The simulation keeps that state in memory, so it would not notice a field that is lost on the
-//! way to the files or back. This test saves random states on a simulated disk.
+//! way to the files or back. The first test saves random states on a simulated disk.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use crate::base::locks::lock;
@@ -44,6 +45,26 @@ fn the_members_and_seeds_that_were_saved_last_survive_a_power_loss() {
         assert_eq!(*lock(&membership_storage(&durability).last_saved), membership);
         assert_eq!(durability.load_seeds_file(), seeds_file);
     }
+}
+
+/// The disk was full for a moment, and the log stays read-only until its next snapshot. If the node
+/// lost its own ban in a restart, it would acknowledge writes that no member will ever take.
+#[test]
+fn a_ban_is_saved_even_if_a_read_only_log_refuses_the_watermark() {
+    let disk = ModelDisk::default();
+    let durability = open(&disk);
+    let storage = membership_storage(&durability);
+    let old = lock(&storage.last_saved).clone();
+    durability.log.fail_files_lost(&ErrorKind::StorageFull.into());
+
+    let mut new = SavedMembership { stable_watermark: old.stable_watermark + 1, ..old.clone() };
+    new.list.bans.push(durability.node_file.node_id);
+    (storage.save)(&new).expect_err("the node must not report the new watermark");
+
+    let restarted = open(&disk.after_power_loss(&mut Random(0)));
+    let recovered = lock(&membership_storage(&restarted).last_saved).clone();
+    assert_eq!(recovered.list, new.list);
+    assert_eq!(recovered.stable_watermark, old.stable_watermark);
 }
 
 fn open(disk: &ModelDisk) -> Arc<Durability> {
