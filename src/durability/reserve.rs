@@ -9,9 +9,9 @@
 //! hard link to that snapshot, or may still be reading it. So a finished snapshot is only ever
 //! deleted, and its space is then reserved anew.
 
-use std::io;
+use std::io::{self, ErrorKind};
 
-use super::files::{FileLayer, try_writing};
+use super::files::{FileLayer, is_out_of_space, try_writing};
 
 /// The name of the file in the data directory. Its contents are meaningless.
 pub const RESERVE_FILE: &str = "room";
@@ -37,25 +37,36 @@ pub fn extend(files: &dyn FileLayer, wanted_bytes: u64) -> io::Result<()> {
         files.remove(RESERVE_FILE)?;
     }
 
-    let reserved_bytes = file_bytes(files);
+    let reserved_bytes = file_bytes(files)?;
     if reserved_bytes >= wanted_bytes {
         return Ok(());
     }
 
     let extended = files.reserve(RESERVE_FILE, wanted_bytes - reserved_bytes);
     let result = extended.and_then(|()| try_writing(files));
-    if result.is_err() {
-        // The attempt may have filled the disk. Give that space back to the log.
+    let Err(error) = result else { return Ok(()) };
+
+    // The attempt may have filled the disk, so give back what it took. Even an empty file takes an
+    // inode, of which a file system may have only a fixed number.
+    if reserved_bytes == 0 && is_out_of_space(&error) {
+        let _ = files.remove(RESERVE_FILE);
+    } else {
         let _ = files.truncate_and_sync(RESERVE_FILE, reserved_bytes, reserved_bytes);
     }
-    result
+    Err(error)
 }
 
 /// Replaces a reserve that a copy of the directory shares with a new one of the same size.
 pub fn replace_if_shared(files: &dyn FileLayer) -> io::Result<()> {
-    extend(files, file_bytes(files))
+    extend(files, file_bytes(files)?)
 }
 
-fn file_bytes(files: &dyn FileLayer) -> u64 {
-    files.read(RESERVE_FILE, 0).map_or(0, |reader| reader.file_len)
+/// Returns the size of the reserve. A file that cannot be opened, for example for lack of file
+/// descriptors, must not count as empty, because a failed [`extend`] would then discard it.
+fn file_bytes(files: &dyn FileLayer) -> io::Result<u64> {
+    match files.read(RESERVE_FILE, 0) {
+        Ok(reader) => Ok(reader.file_len),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
 }

@@ -1,5 +1,7 @@
 //! A disk that is full at startup, or that the log fills while the node runs.
 
+use std::io::ErrorKind;
+
 use super::*;
 use crate::durability::reserve::{self, RESERVE_FILE};
 
@@ -120,7 +122,31 @@ fn a_reserve_never_takes_the_last_free_block() {
 
         let _ = reserve::extend(&disk, WANTED_BYTES as u64);
 
-        assert_eq!(disk.contents(RESERVE_FILE).len(), expected);
-        assert_eq!(disk.names().unwrap(), [RESERVE_FILE]);
+        let mut files = disk.all_contents();
+        assert_eq!(files.remove(RESERVE_FILE).unwrap_or_default().len(), expected);
+        assert!(files.is_empty(), "{:?} is left over", files.keys());
+    }
+}
+
+/// An empty file takes an inode. If that was the last one, the node could not save its membership,
+/// and would take another snapshot to free it, forever.
+#[test]
+fn a_failed_reservation_removes_its_file_only_if_it_began_empty_and_lacked_space() {
+    const WANTED_BYTES: u64 = 10_000;
+
+    let cases = [
+        (0, ErrorKind::StorageFull, None),
+        (0, ErrorKind::QuotaExceeded, None),
+        (0, ErrorKind::Other, Some(0)),
+        (100, ErrorKind::StorageFull, Some(100)),
+    ];
+    for (reserved_bytes, kind, expected_bytes) in cases {
+        let disk = ModelDisk::with_files(&[(RESERVE_FILE, &vec![0; reserved_bytes])]);
+        disk.fail_once_after(0, kind);
+
+        reserve::extend(&disk, WANTED_BYTES).expect_err("the disk fails");
+
+        let remaining_bytes = disk.all_contents().get(RESERVE_FILE).map(Vec::len);
+        assert_eq!(remaining_bytes, expected_bytes, "{kind} after {reserved_bytes} bytes");
     }
 }
