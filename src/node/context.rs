@@ -13,6 +13,7 @@ use super::connection_state::Activity;
 use crate::base::error::Result;
 use crate::base::types::LogPosition;
 use crate::config::Configuration;
+use crate::peers::link::inbound::InboundPeer;
 
 /// The log's buffer may take `--max-memory` divided by this. The share is small, because the log
 /// fills a second buffer while it writes the first.
@@ -69,12 +70,15 @@ impl Context<'_> {
         }
     }
 
-    /// Prepares to send a peer the digests or versions of `shards`. The peer will not send records
-    /// that it sees there, so they must be fsynced first.
-    pub(super) fn expose_shards(&mut self, shards: Range<usize>) -> Result<()> {
-        // A node with a full disk cannot fsync, but must reply anyway. The peer sends its deletes,
-        // which would free space, only after it has compared the stores.
-        if self.node.log().is_some_and(|log| log.is_disk_full()) {
+    /// Prepares to send `peer` the digests or versions of `shards`. The peer will not send records
+    /// that it sees there, and `WAIT` will count them as copies, so they must be fsynced first.
+    pub(super) fn expose_shards(&mut self, peer: &InboundPeer, shards: Range<usize>) -> Result<()> {
+        // A node with a full disk cannot fsync, but needs the peer's deletes to free space. The
+        // peer sends those only after it has compared the stores. So reply without an fsync, if
+        // the peer knows of the full disk, and therefore counts no copy here. Any other peer is
+        // refused, reconnects, and learns of the full disk from its first poll.
+        let is_disk_full = self.node.log().is_some_and(|log| log.is_disk_full());
+        if is_disk_full && peer.sends_only_deletes() {
             return Ok(());
         }
         self.require_fsync_for(shards)

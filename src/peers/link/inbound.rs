@@ -100,6 +100,11 @@ impl InboundPeer {
         self.entry.sends_only_deletes.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the peer has been told of a full disk since its last HELLO.
+    pub(crate) fn sends_only_deletes(&self) -> bool {
+        self.entry.sends_only_deletes.load(Ordering::Relaxed)
+    }
+
     /// Reports that bytes have arrived from the peer, which shows that it is alive.
     pub fn record_activity(&self) {
         if !self.is_cut_silently() {

@@ -15,10 +15,10 @@
 //! | 5. That refusal does not make A unready. | `majority_refused_reason` in `replicator.rs` |
 //! | 6. Once B answers a poll, the next anti-entropy round sends the values that were left out. | [`DiskSpace::from_poll_reply`] |
 //!
-//! Three things follow for other code. B answers anti-entropy requests without the usual fsync, so
-//! that A can find the deletes that B lacks. B does not count such a round as an initial sync
-//! ([`crate::peers::link::inbound`]). And a graceful stop of A waits only until B has replied
-//! to every batch, since no acknowledgement will come.
+//! Three things follow for other code. After step 2, B answers A's anti-entropy requests without
+//! the usual fsync, so that A can find the deletes that B lacks. B does not count such a round as
+//! an initial sync ([`crate::peers::link::inbound`]). And a graceful stop of A waits only until B
+//! has replied to every batch, since no acknowledgement will come.
 //!
 //! # Limitations
 //!

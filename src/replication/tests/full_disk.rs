@@ -1,10 +1,11 @@
-//! A disk on which the membership does not fit, although the log has not failed yet.
+//! What a full disk does to saving the membership, and to the replies that peers get.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use super::durable_node::{DurableNode, PEER};
-use super::peer_requests::{POLL, batch, record};
+use super::peer_requests::{POLL, batch, queries_that_show, record};
+use super::rescue::fill_disk;
 use super::{START_MS, durable_hello_from};
 use crate::base::error::Code;
 use crate::config::FsyncPolicy;
@@ -12,6 +13,7 @@ use crate::durability::Durability;
 use crate::durability::snapshot::compact;
 use crate::durability::tests::configuration;
 use crate::durability::tests::disk_model::{Faults, ModelDisk};
+use crate::peers::messages::requests::PeerRequest;
 use crate::replication::member_storage::membership_storage;
 use crate::replication::{SavedMembership, SeedsFile, SeedsStorage};
 use crate::store::KeyValueStore;
@@ -72,6 +74,42 @@ fn the_poll_that_finds_the_disk_full_is_refused_like_later_ones() {
     let second = node.serve_peer(&mut session, POLL).expect_err("the disk is full").refusal();
     assert_eq!(first.code, Code::ClusterDown);
     assert_eq!(first, second);
+}
+
+/// The disk fills between a peer's poll and its round. A record that the log has refused is still
+/// in the store. If the peer saw it there, its link would go live, and `WAIT` would count that copy.
+#[test]
+fn a_full_disk_shows_its_records_only_to_a_peer_whose_poll_it_has_refused() {
+    for query in queries_that_show("filler") {
+        let node = DurableNode::new(FsyncPolicy::Always);
+        let session = &mut node.connect_peer();
+        node.serve_peer(session, POLL).expect("the disk has space");
+        fill_disk(&node);
+
+        let error = node.serve_peer(session, query.clone()).expect_err("a record is not on disk");
+        assert_eq!(error.refusal().code, Code::ClusterDown, "this must not make the peer unready");
+
+        node.serve_peer(session, POLL).expect_err("the disk is full");
+        node.serve_peer(session, query).expect("the peer can find the deletes to send");
+    }
+}
+
+/// Another thread finds the disk full while the poll saves the membership, so that only the poll's
+/// fsync is refused. The peer holds back its values all the same, and its deletes must arrive.
+#[test]
+fn a_poll_that_is_refused_at_its_last_step_also_lets_the_peer_compare() {
+    let node = DurableNode::new(FsyncPolicy::Always);
+    let session = &mut node.connect_peer();
+
+    // This gives the next poll something to save.
+    node.replication.manager.bootstrap.set_needed(false);
+    let log = Arc::clone(&node.log);
+    node.disk.interrupt_after(node.disk.operation_count(), move || {
+        log.fail_files_lost(&ErrorKind::StorageFull.into());
+    });
+    node.serve_peer(session, POLL).expect_err("the disk is full");
+
+    node.serve_peer(session, PeerRequest::ShardDigests).expect("the peer can find the deletes");
 }
 
 #[test]

@@ -37,6 +37,14 @@ pub(super) fn batch(records: &[Record]) -> PeerRequest {
     PeerRequest::Merge(bytes)
 }
 
+/// Returns one anti-entropy query of each kind, whose reply covers `key`.
+pub(super) fn queries_that_show(key: &str) -> [PeerRequest; 3] {
+    let hash = key_hash(key.as_bytes());
+    let shard = shard_of(hash);
+    let cursor = BucketCursor { shard, bucket: bucket_of(hash), after: None };
+    [PeerRequest::ShardDigests, PeerRequest::BucketDigests(shard), PeerRequest::Versions(cursor)]
+}
+
 fn batch_with_value(key: &str) -> PeerRequest {
     batch(&[record(key, Some(b"v"), START_MS)])
 }
@@ -90,16 +98,7 @@ fn a_watermark_is_not_reported_while_the_membership_cannot_be_saved() {
 /// The peer does not send a record that it has seen here, so a power loss would leave a gap.
 #[test]
 fn anti_entropy_shows_a_record_only_after_an_fsync_whatever_the_policy() {
-    let hash = key_hash(b"k");
-    let shard = shard_of(hash);
-    let cursor = BucketCursor { shard, bucket: bucket_of(hash), after: None };
-    let queries = [
-        PeerRequest::ShardDigests,
-        PeerRequest::BucketDigests(shard),
-        PeerRequest::Versions(cursor),
-    ];
-
-    for query in queries {
+    for query in queries_that_show("k") {
         let node = DurableNode::new(FsyncPolicy::Never);
         let session = &mut node.connect_peer();
         node.serve_peer(session, batch_with_value("k")).unwrap();
