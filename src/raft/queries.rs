@@ -21,7 +21,7 @@ pub enum WaitOutcome {
     Succeeded,
     /// It will never happen. For an entry, a different one is or will be committed at its index.
     Superseded,
-    /// This node can no longer tell, because it has compacted that part of its log.
+    /// This node cannot tell, because it has compacted that part of its log, or may have diverged.
     Unknown,
 }
 
@@ -244,11 +244,13 @@ impl Replica {
 
     /// Returns what became of an entry that a leader, this node or another, has appended.
     pub fn entry_outcome(&self, entry: EntryId) -> WaitOutcome {
+        let committed_term = self.log.term_at(self.commit_index);
+        let is_later_term_committed = committed_term.is_some_and(|term| term > entry.term);
+
         if entry.index > self.commit_index {
             // Terms never decrease along a log. Once an entry of a later term is committed, `entry`
             // can no longer follow it.
-            let committed_term = self.log.term_at(self.commit_index);
-            if committed_term.is_some_and(|term| term > entry.term) {
+            if is_later_term_committed {
                 return WaitOutcome::Superseded;
             }
             return WaitOutcome::Pending;
@@ -256,7 +258,10 @@ impl Replica {
 
         match self.log.term_at(entry.index) {
             Some(term) if term == entry.term => WaitOutcome::Succeeded,
-            Some(_) => WaitOutcome::Superseded,
+            Some(_) if is_later_term_committed => WaitOutcome::Superseded,
+            // Only a later leader can replace `entry`, and this log shows none. So this node may
+            // have diverged: the cluster has lost its entry, and committed `entry` instead.
+            Some(_) => WaitOutcome::Unknown,
             // The index has been compacted. If the last compacted entry is from the same leader,
             // the committed log equals that leader's up to there, so it includes `entry`.
             None if self.log.last_compacted.term == entry.term => WaitOutcome::Succeeded,
