@@ -8,10 +8,10 @@
 use std::time::Instant;
 
 use crate::common::{
-    FAULT_INJECTION, NIL, Node, WAIT_TIMEOUT, assert_has, assert_ok, client, get, peer_row,
-    put_keys, query, replicate, replication_field, replication_number, start_in_memory,
-    start_linked, under_load, wait_for_peer_state, wait_for_reply, wait_for_text, wait_for_value,
-    wait_until, wait_until_not_ready, wait_until_ready,
+    FAULT_INJECTION, NIL, Node, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_ok, client,
+    get, peer_row, put_keys, query, replicate, replication_field, replication_number, signal,
+    start_in_memory, start_linked, under_load, wait_for_peer_state, wait_for_reply, wait_for_text,
+    wait_for_value, wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 /// What a node says once it has learned of its own ban.
@@ -183,6 +183,51 @@ fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
     b.wait_for_log("is connected; syncing");
 
     wait_for_reply(&b, "DBSIZE", 1);
+}
+
+/// The manual tells an operator to look for this in `PEERS` before stopping a removed node.
+#[test]
+fn a_removed_node_shows_that_its_handoff_has_finished() {
+    let [a, b] = remove_node_with_the_only_copy_of_a_write();
+    assert!(!has_finished_handoff(&b, &a));
+
+    assert_ok(&a, "HEAL");
+    wait_until("the handoff has finished", || has_finished_handoff(&b, &a));
+
+    assert_eq!(query(&a, "GET late"), "v");
+}
+
+/// No member accepts the writes of this node any more, so starting it again would not save them.
+#[test]
+fn a_removed_node_whose_handoff_has_failed_shows_that_and_advises_a_rescue() {
+    let [mut a, mut b] = remove_node_with_the_only_copy_of_a_write();
+
+    // A member does not save which handoffs it still accepts.
+    a.restart();
+    b.wait_for_log(REMOVED);
+    assert!(!has_finished_handoff(&b, &a));
+
+    let mut server = b.take();
+    signal(server.pid(), "TERM");
+    assert_eq!(server.exit_code(), Some(0));
+    assert_has(server.log(), "see 'When a handoff fails'");
+    assert_lacks_message(server.log(), "src/replication", "start the node again");
+}
+
+/// Cuts B off from A, writes the key `late` to B, and makes A remove B.
+fn remove_node_with_the_only_copy_of_a_write() -> [Node; 2] {
+    let [a, b] = start_linked([Node::disk().with(&[FAULT_INJECTION]), Node::disk()]);
+    replicate(&b, "PUT k v", &a);
+    assert_ok(&a, &format!("PARTITION {}", b.address()));
+    assert_ok(&b, "PUT late v");
+
+    forget(&a, &b);
+    [a, b]
+}
+
+fn has_finished_handoff(removed: &Node, member: &Node) -> bool {
+    let row = peer_row(removed, member.port).expect("a removed node still lists the members");
+    row.contains("state=live") && row.contains("lag_ms=0 ")
 }
 
 /// Makes `node` remove `member` from the cluster.
