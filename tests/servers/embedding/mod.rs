@@ -4,6 +4,8 @@
 //!   be exported, and survives a restart: `random_calls.rs`.
 //! - A request beyond a limit is accepted if it does no harm, and none panics: `limits.rs`.
 //! - Results and errors are true of calls that the server would never make: `results.rs`.
+//! - A Raft node with `salvage` starts with what is readable, or says how to get there:
+//!   `salvage.rs`.
 //!
 //! `cluster.rs` starts the nodes, and `calls.rs` builds the random calls.
 
@@ -12,3 +14,4 @@ mod cluster;
 mod limits;
 mod random_calls;
 mod results;
+mod salvage;

@@ -1,0 +1,98 @@
+//! The command line refuses `--salvage` with `--raft`, but a program that embeds a single node may
+//! set both. Wherever the log is damaged, that program must get its readable keys, and no panic.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use kvstore::config::FsyncPolicy;
+use kvstore::{Client, Configuration, Error, Node, NodeServer};
+use tempfile::TempDir;
+
+use super::cluster::wait_until_unlocked;
+use crate::common::{WAIT_TIMEOUT, assert_has, free_port, wait_until};
+
+/// Each is stored with its own name as the value, and in a frame of its own.
+const KEYS: [&str; 3] = ["first-key", "middle-key", "last-key"];
+
+#[test]
+fn a_node_whose_last_entry_is_damaged_starts_with_the_others() {
+    let directory = TempDir::new().unwrap();
+    let configuration = store_keys_and_damage(directory.path(), "last-key");
+
+    assert_eq!(start_and_list_keys(&configuration), ["first-key", "middle-key"]);
+}
+
+/// The entries before the gap include the only list of members. Without it, the node would try to
+/// create a new cluster on top of its log.
+#[test]
+fn a_node_with_a_gap_in_its_log_gets_an_error_whose_advice_works() {
+    let directory = TempDir::new().unwrap();
+    let configuration = store_keys_and_damage(directory.path(), "middle-key");
+
+    let Err(error) = start(&configuration) else { panic!("the node has started without members") };
+    assert_has(error.to_string(), "call Node::force_new_cluster");
+
+    wait_until_unlocked(directory.path());
+    assert_eq!(Node::check(&configuration).unwrap_err().to_string(), error.to_string());
+
+    // The new list of members needs an address that could be dialed, or it would be unreadable.
+    wait_until_unlocked(directory.path());
+    assert_has(Node::force_new_cluster(&configuration).unwrap_err().to_string(), "other than 0");
+
+    wait_until_unlocked(directory.path());
+    Node::force_new_cluster(&Configuration { port: free_port(), ..configuration.clone() }).unwrap();
+
+    assert_eq!(start_and_list_keys(&configuration), ["first-key", "last-key"]);
+}
+
+/// Lets a new node store [`KEYS`], and flips a bit in one record. Returns the node's configuration.
+fn store_keys_and_damage(directory: &Path, damaged_key: &str) -> Configuration {
+    let mut configuration = Configuration { port: 0, salvage: true, ..Configuration::default() };
+    configuration.data_dir = Some(directory.into());
+    configuration.fsync = FsyncPolicy::Always;
+    configuration.raft.is_on = true;
+    configuration.raft.election_timeout = Duration::from_millis(200);
+    configuration.raft.request_timeout = WAIT_TIMEOUT;
+
+    let server = start(&configuration).unwrap();
+    let mut client = connect(&server);
+    for key in KEYS {
+        client.put(key, key).unwrap();
+    }
+    server.stop().unwrap();
+    wait_until_unlocked(directory);
+
+    for file in fs::read_dir(directory).unwrap() {
+        let path = file.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        let mut windows = bytes.windows(damaged_key.len());
+        if let Some(offset) = windows.position(|window| window == damaged_key.as_bytes()) {
+            bytes[offset] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    configuration
+}
+
+fn start(configuration: &Configuration) -> Result<NodeServer, Error> {
+    let server = NodeServer::start(Node::open(configuration.clone())?)?;
+    let node = &server.node;
+    wait_until("the node is ready", || node.reasons_not_ready(&node.peers()).is_empty());
+    Ok(server)
+}
+
+fn connect(server: &NodeServer) -> Client {
+    Client::connect_any(vec![server.address.to_string()], None, WAIT_TIMEOUT).unwrap()
+}
+
+/// Returns those of [`KEYS`] that the node has after a start.
+fn start_and_list_keys(configuration: &Configuration) -> Vec<&'static str> {
+    wait_until_unlocked(configuration.data_dir.as_ref().unwrap());
+    let server = start(configuration).unwrap();
+    let mut client = connect(&server);
+
+    let keys = KEYS.into_iter().filter(|key| client.get(key).unwrap().is_some()).collect();
+    server.stop().unwrap();
+    keys
+}
