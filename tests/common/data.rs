@@ -1,6 +1,7 @@
 //! Fills a node with keys, and exports them.
 
 use kvstore::client::encode_request;
+use kvstore::store::digest::{key_hash, shard_of};
 
 use super::{MIB, Output, Server, put_all, run_kvstore};
 
@@ -8,6 +9,21 @@ use super::{MIB, Output, Server, put_all, run_kvstore};
 pub fn put_keys(server: &Server, count: usize, bytes: usize) {
     let value = "v".repeat(bytes);
     put_all(server, (0..count).map(|number| format!("key{number} {value}")));
+}
+
+/// Writes 600 kB of small values that a full copy sends just before `key`, and returns their
+/// number. A copy goes shard by shard in the order of the keys, so `key` must not begin with a digit.
+pub fn put_small_values_before(server: &Server, key: &str) -> usize {
+    const COUNT: usize = 60;
+    const VALUE_BYTES: usize = 10_000;
+
+    let shard = shard_of(key_hash(key.as_bytes()));
+    let candidates = (0..).map(|number: u64| number.to_string());
+    let keys = candidates.filter(|candidate| shard_of(key_hash(candidate.as_bytes())) == shard);
+
+    let value = "v".repeat(VALUE_BYTES);
+    put_all(server, keys.take(COUNT).map(|key| format!("{key} {value}")));
+    COUNT
 }
 
 /// Makes a Raft leader discard all earlier log entries, by writing 80 MiB where it keeps 64 MiB in

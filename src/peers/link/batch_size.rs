@@ -4,8 +4,17 @@
 //! wait behind it. If the connection also breaks every five seconds, that batch never arrives. So a
 //! link does something like TCP's congestion control. It halves the size after a failure, shrinks
 //! it after a slow exchange, and doubles it after a fast one.
+//!
+//! That size is only a target, which the last record of a batch may exceed. The receiver also has
+//! a hard limit, and would refuse a longer batch on every attempt: see [`SHARED_BYTES_MAX`].
 
+use crate::config::VALUE_BYTES_MAX;
+use crate::store::KeyValueStore;
 use crate::store::record::Entry;
+
+/// The most bytes that several records may take together. A receiver of any release accepts 128 KiB
+/// more, which is enough for the longest record alone, or for one more record without a large value.
+const SHARED_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The longest that a batch should take. After a slower one, the limit shrinks to what the
 /// connection carried in this time.
@@ -49,6 +58,21 @@ impl BatchLimits {
     pub fn allows(&self, entry: &Entry) -> bool {
         !self.only_deletes || entry.is_tombstone()
     }
+
+    /// Adds the current record of `key` to `batch`, if there is one that the peer accepts. Returns
+    /// `false` if that record is too long, and must wait for the next batch. Any record fits into
+    /// an empty batch.
+    #[must_use]
+    pub(crate) fn try_add(&self, key: &[u8], store: &KeyValueStore, batch: &mut Vec<u8>) -> bool {
+        let batch_bytes = batch.len();
+        let mut must_wait = false;
+
+        store.copy_record(key, batch, |entry| {
+            must_wait = batch_bytes > 0 && batch_bytes + entry.bytes().len() > SHARED_BYTES_MAX;
+            !must_wait && self.allows(entry)
+        });
+        !must_wait
+    }
 }
 
 impl Default for BatchSizer {
@@ -60,7 +84,9 @@ impl Default for BatchSizer {
 impl BatchSizer {
     /// Returns the limits for the next batch. `bytes_max` is the size to use on a fast connection.
     pub fn limits(&self, bytes_max: usize) -> BatchLimits {
-        BatchLimits { bytes: self.limit.min(bytes_max), only_deletes: false }
+        // A program that embeds a node can configure any `bytes_max`.
+        let bytes = self.limit.min(bytes_max).min(SHARED_BYTES_MAX);
+        BatchLimits { bytes, only_deletes: false }
     }
 
     /// Starts timing a batch of `bytes` bytes.
@@ -104,6 +130,11 @@ mod tests {
 
     fn limit(sizer: &BatchSizer) -> usize {
         sizer.limits(MAX).bytes
+    }
+
+    #[test]
+    fn a_configured_size_cannot_exceed_what_the_receiver_accepts() {
+        assert_eq!(BatchSizer::default().limits(usize::MAX).bytes, VALUE_BYTES_MAX);
     }
 
     #[test]

@@ -12,9 +12,9 @@ use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::common::{
     FAULT_INJECTION, NIL, Node, Server, assert_has, assert_ok, assert_within, client, free_port,
-    get, http, put_keys, query, replicate, replication_field, replication_number, start_in_memory,
-    start_linked, under_load, wait_for_field, wait_for_peer_state, wait_for_reply, wait_for_value,
-    wait_until, wait_until_linked,
+    get, http, put_keys, put_small_values_before, query, replicate, replication_field,
+    replication_number, start_in_memory, start_linked, under_load, wait_for_field,
+    wait_for_peer_state, wait_for_reply, wait_for_value, wait_until, wait_until_linked,
 };
 
 /// There is no leader, so a client may write to any node. C is told only about A. If it did not
@@ -234,12 +234,13 @@ fn a_full_store_refuses_writes_and_nothing_else() {
 }
 
 /// If the limits between nodes were lower than those for clients, A could accept a value that it
-/// can never send to B.
+/// can never send to B. The same goes for a batch that has small values beside the largest one.
 #[test]
 #[ignore = "sends 64 MiB twice"]
-fn the_largest_value_replicates_in_ci() {
+fn the_largest_value_replicates_among_small_ones_in_ci() {
     let [a, b] = start_in_memory(&[]);
     let key = "k".repeat(KEY_BYTES_MAX);
+    let small_count = put_small_values_before(&a, &key);
 
     // B receives the value through A's queue.
     client(&a).put(&key, vec![b'v'; VALUE_BYTES_MAX]).unwrap();
@@ -247,7 +248,8 @@ fn the_largest_value_replicates_in_ci() {
 
     // C joins later, and receives it through anti-entropy.
     let c = Node::memory().peer(b.port).start();
-    wait_for_reply(&c, &format!("STRLEN {key}"), VALUE_BYTES_MAX);
+    wait_for_reply(&c, "DBSIZE", small_count + 1);
+    assert_eq!(query(&c, &format!("STRLEN {key}")), VALUE_BYTES_MAX.to_string());
 }
 
 /// Overwrites one key about a hundred times a second, for as long as `should_continue` is true.
