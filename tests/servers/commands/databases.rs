@@ -1,6 +1,7 @@
 //! Each numbered database, which a client chooses with `SELECT`, has its own keys. No command in
 //! one database reads, counts or deletes the keys of another, except `FLUSHALL`.
 
+use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::store::databases::stored_key;
 
 use crate::common::{
@@ -54,6 +55,23 @@ fn flushdb_deletes_more_keys_than_fit_into_one_step() {
     put_keys(&server, KEY_COUNT, 1);
 
     server.connect().check(&format!("DBSIZE; FLUSHDB; DBSIZE -> :{KEY_COUNT}; +OK; :0"));
+    other.check("GET k -> 'v'");
+}
+
+/// In Raft mode, each step is one entry, which has room for about as many bytes as the largest
+/// value. These keys are few enough for one step, but too long for one entry.
+#[test]
+#[ignore = "writes 70 MiB of keys"]
+fn flushdb_deletes_more_bytes_of_keys_than_fit_into_one_entry_in_ci() {
+    const KEY_COUNT: usize = VALUE_BYTES_MAX / KEY_BYTES_MAX + 100;
+
+    let cluster = RaftCluster::start_patient(1, WAIT_TIMEOUT);
+    let mut other = cluster[0].connect();
+    other.check("SELECT 1; SET k v -> +OK; +OK");
+    let padding = "k".repeat(KEY_BYTES_MAX - 10);
+    put_all(&cluster[0], (0..KEY_COUNT).map(|number| format!("{number}{padding} v")));
+
+    cluster[0].connect().check(&format!("DBSIZE; FLUSHDB; DBSIZE -> :{KEY_COUNT}; +OK; :0"));
     other.check("GET k -> 'v'");
 }
 
