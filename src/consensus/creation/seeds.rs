@@ -42,6 +42,9 @@ type AskSeeds<'a> = &'a dyn Fn(&Survey, &[&str]) -> Vec<Answer>;
 /// Asks the seeds, and answers other nodes.
 pub(crate) struct Surveyor {
     configuration: Configuration,
+    /// The `--peer` addresses, each once. Two answers for one seed would pass for those of a name
+    /// with several IP addresses, which is asked again and again.
+    seeds: Vec<String>,
     links: Arc<Links>,
     creation: Arc<Creation>,
     guard: Arc<SecondClusterGuard>,
@@ -58,7 +61,13 @@ impl Surveyor {
         guard: Arc<SecondClusterGuard>,
         threads: ThreadGroup,
     ) -> Self {
-        Surveyor { configuration: configuration.clone(), links, creation, guard, threads }
+        let mut seeds = Vec::new();
+        for seed in &configuration.replication.seeds {
+            if !seeds.contains(seed) {
+                seeds.push(seed.clone());
+            }
+        }
+        Surveyor { configuration: configuration.clone(), seeds, links, creation, guard, threads }
     }
 
     /// The thread `raft-seeds`.
@@ -102,9 +111,8 @@ impl Surveyor {
 
     /// Makes one survey, after which this node may create the cluster.
     fn survey_for_founders(&self, own: &SurveyReport, ask: AskSeeds) {
-        let seeds = &self.configuration.replication.seeds;
         let others: Vec<&str> =
-            seeds.iter().map(String::as_str).filter(|seed| *seed != own.address).collect();
+            self.seeds.iter().map(String::as_str).filter(|seed| *seed != own.address).collect();
         let answers = self.survey(own, &others, SURVEY_TIMEOUT_MAX, ask);
         self.creation.handle_survey_answers(own, &answers);
     }
@@ -123,7 +131,7 @@ impl Surveyor {
     ) {
         let links = self.links.handles();
         let mut vacant = Vec::new();
-        for seed in &self.configuration.replication.seeds {
+        for seed in &self.seeds {
             let is_taken = match responders.get(seed) {
                 Some(&responder) => {
                     responder == own.incarnation
