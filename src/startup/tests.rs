@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::recover_raft_log;
 use crate::base::error::{Code, Error, Result};
+use crate::base::test_logger::on_warning;
 use crate::base::types::{Index, NodeId};
 use crate::command::operation::{Action, Mutation, OpResult, Operation};
 use crate::config::{Configuration, Limits, Settings};
@@ -267,6 +268,23 @@ fn a_raft_node_that_was_joining_refuses_to_start_without_a_seed() {
 
     configuration.replication.seeds = vec![peer_address()];
     Node::check(&configuration).expect("with a seed, the node can resume joining");
+}
+
+#[test]
+fn a_raft_node_that_is_opened_with_salvage_names_the_safe_call() {
+    for salvage in [false, true] {
+        let directory = TempDir::new().unwrap();
+        let data_dir = Some(directory.path().into());
+        let mut configuration = Configuration { data_dir, salvage, ..Configuration::default() };
+        configuration.raft.is_on = true;
+        let (sender, warnings) = mpsc::channel();
+        on_warning(move |warning| drop(sender.send(warning)));
+
+        Node::open(configuration).unwrap();
+
+        let has_warned = warnings.try_iter().any(|text| text.contains("Node::force_new_cluster"));
+        assert_eq!(has_warned, salvage);
+    }
 }
 
 /// The help texts in `/metrics` come from the manual, so its table must match the code.

@@ -28,6 +28,7 @@
 //! - `--help` fits the screen, and its examples are valid: `help.rs`.
 //! - The examples of the tools do what their descriptions say: `help_examples.rs`.
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
+//! - A setting that would fail only later gets one warning at the start: `warnings.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
 //!
 //! `authentication.rs` has what the tests with a password share.
@@ -51,3 +52,4 @@ mod signals;
 mod starting;
 mod stopping;
 mod unauthenticated;
+mod warnings;
