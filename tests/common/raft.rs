@@ -28,7 +28,7 @@ use super::{
 pub const FAST_ELECTIONS: &str = "--election-timeout=300";
 
 /// The longest request timeout.
-const PATIENT_REQUESTS: &str = "--request-timeout=60";
+pub const PATIENT_REQUESTS: &str = "--request-timeout=60";
 
 /// The size of each node's [`Tmpfs`]. It fits the longest log and the snapshot that replaces it.
 const DISK_MIB: u32 = 256;

@@ -5,9 +5,9 @@ use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::store::databases::stored_key;
 
 use crate::common::{
-    Node, RaftCluster, Server, WAIT_TIMEOUT, assert_lacks_message, assert_like, encode_pipeline,
-    export, http, put_all, put_keys, run, start_in_memory, test_cases, wait_until,
-    wait_until_ready,
+    FAST_ELECTIONS, Node, PATIENT_REQUESTS, RaftCluster, Server, WAIT_TIMEOUT,
+    assert_lacks_message, assert_like, encode_pipeline, export, http, put_all, put_keys, run,
+    start_in_memory, test_cases, wait_until, wait_until_ready,
 };
 
 #[test]
@@ -65,7 +65,7 @@ fn flushdb_deletes_more_keys_than_fit_into_one_step() {
 fn flushdb_deletes_more_bytes_of_keys_than_fit_into_one_entry_in_ci() {
     const KEY_COUNT: usize = VALUE_BYTES_MAX / KEY_BYTES_MAX + 100;
 
-    let cluster = RaftCluster::start_patient(1, WAIT_TIMEOUT);
+    let cluster = RaftCluster::start(1, &[FAST_ELECTIONS, PATIENT_REQUESTS]);
     let mut other = cluster[0].connect();
     other.check("SELECT 1; SET k v -> +OK; +OK");
     let padding = "k".repeat(KEY_BYTES_MAX - 10);

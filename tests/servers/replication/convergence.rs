@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::common::{
-    FAULT_INJECTION, NIL, Node, Server, assert_has, assert_ok, assert_within, client, free_port,
-    get, http, put_keys, put_small_values_before, query, replicate, replication_field,
-    replication_number, start_in_memory, start_linked, under_load, wait_for_field,
-    wait_for_peer_state, wait_for_reply, wait_for_value, wait_until, wait_until_linked,
+    FAULT_INJECTION, NIL, Node, Server, assert_has, assert_lacks_message, assert_ok, assert_within,
+    client, free_port, get, http, put_keys, put_small_values_before, query, replicate,
+    replication_field, replication_number, start_in_memory, start_linked, under_load,
+    wait_for_field, wait_for_peer_state, wait_for_reply, wait_for_value, wait_until,
+    wait_until_linked,
 };
 
 /// There is no leader, so a client may write to any node. C is told only about A. If it did not
@@ -250,6 +251,11 @@ fn the_largest_value_replicates_among_small_ones_in_ci() {
     let c = Node::memory().peer(b.port).start();
     wait_for_reply(&c, "DBSIZE", small_count + 1);
     assert_eq!(query(&c, &format!("STRLEN {key}")), VALUE_BYTES_MAX.to_string());
+
+    // A refused batch would only delay C, because a link shrinks its batches after each failure.
+    for sender in [a, b] {
+        assert_lacks_message(sender.log(), "src/base", "Protocol error");
+    }
 }
 
 /// Overwrites one key about a hundred times a second, for as long as `should_continue` is true.
