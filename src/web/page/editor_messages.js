@@ -2,8 +2,8 @@
 //
 // With a single line, the response to a Get would replace the news that another key's write has failed. So
 // there is a *status*, which is about the key in the form, and a *report* for each write, which names its
-// key. A failure is shown until the next write of its key starts, or until its experiment moves on. Once it
-// has been shown for `FAILURE_SHOWN_MIN_MS`, any other Get, New or write dismisses it too.
+// key. A failure is shown until the next write of its key starts. Once it has been shown for
+// `FAILURE_SHOWN_MIN_MS`, any other Get, New or write dismisses it too.
 
 // @ts-check
 

@@ -37,7 +37,6 @@ function openExperiment(experiment) {
 
 function closeExperiment() {
   healAllLinks();
-  clearStepMessages();
   byId("experiment").hidden = true;
 
   // Return the focus to the button that opened the experiment.
@@ -49,14 +48,9 @@ function goToStep(index) {
   activeExperiment.stepIndex = index;
   activeExperiment.hasSeenOutcome = false;
 
-  clearStepMessages();
+  setText(byId("experiment-message"), "");
   renderExperiment();
   byId("experiment-title").focus();
-}
-
-function clearStepMessages() {
-  setText(byId("experiment-message"), "");
-  dismissFailures(report => report.kind === EXPERIMENT_STORE);
 }
 
 async function runCurrentStep() {

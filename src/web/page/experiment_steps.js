@@ -12,7 +12,7 @@
 // - `explanation` is shown once the step is complete.
 // - `furtherReading` says where the mechanism is implemented or described.
 
-/** An experiment's writes are a kind of their own, so that their failures can be dismissed with the step. */
+/** An experiment's writes are a kind of their own, so that only their failures are dismissed. */
 const EXPERIMENT_STORE = { ...STORE };
 
 function createExperimentSteps(experiment) {
@@ -47,6 +47,9 @@ async function writeAndShow(opened, node, key, value) {
     await writeKey(target, value, null);
   });
   if (failure !== null) {
+    // The panel reports the failure. The form still shows the last write that has succeeded, so a line below
+    // the form would seem to be about that write.
+    dismissFailures(report => report.kind === EXPERIMENT_STORE);
     throw failure;
   }
 

@@ -146,8 +146,9 @@ fn do_step(browser: &Browser, progress: &str, title: &str) -> String {
     browser.wait_for_text("#experiment-title", &format!("✓ {title}"));
     browser.wait_until("!byId('experiment-run').disabled");
 
+    assert_eq!(browser.text("#editor-message .bad"), "", "only the panel shows a refusal");
+
     let said = browser.text("#experiment-message");
     browser.click("#experiment-next");
-    assert_eq!(browser.text("#editor-message .bad"), "", "an error has outlived its step");
     said
 }

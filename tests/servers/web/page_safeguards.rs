@@ -30,6 +30,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_a_warning_is_announced_once,
         check_that_an_experiment_keeps_typed_text,
         check_that_a_closed_experiment_sends_no_write,
+        check_that_an_experiment_leaves_no_failure_below_the_form,
         // This comes last, because it heals the link.
         check_that_closing_an_experiment_heals_a_late_cut,
     ] {
@@ -278,6 +279,20 @@ fn check_that_a_closed_experiment_sends_no_write(page: &mut EditorPage) {
 
     assert_ne!(page.local.query("GET colour"), "'blue'");
     assert_ne!(page.remote.query("GET colour"), "'blue'");
+}
+
+fn check_that_an_experiment_leaves_no_failure_below_the_form(page: &mut EditorPage) {
+    open_experiment_at(page, "Store both");
+    page.click_and_hold("experiment-run", "PUT", "fails");
+    page.release();
+    page.browser.wait_for_text("#experiment-message", "no leader");
+    assert_eq!(page.browser.text("#editor-message .bad"), "");
+
+    // The refusal may also arrive when the panel is gone.
+    page.click_and_hold("experiment-run", "PUT", "fails");
+    page.click("experiment-close");
+    page.release();
+    assert_eq!(page.browser.text("#editor-message .bad"), "");
 }
 
 fn check_that_closing_an_experiment_heals_a_late_cut(page: &mut EditorPage) {
