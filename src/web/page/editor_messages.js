@@ -54,8 +54,17 @@ function reportFailure(report, error) {
   const outcome = error instanceof UnknownOutcomeError
     ? `${kind.running} ${quoteKey(key)} may have failed`
     : `${kind.failed} ${quoteKey(key)}`;
+  const text = `${outcome}: ${error.message}`;
 
-  report.text = `${outcome}: ${error.message}`;
+  // The user will add the missing key and try again. A report would outlast that write, because it is
+  // another key's. The status ends as soon as the key changes.
+  if (key.encoded === "") {
+    writeReports.delete(report);
+    showStatus(text, "bad");
+    return;
+  }
+
+  report.text = text;
   report.severity = "bad";
   report.shownUntil = performance.now() + FAILURE_SHOWN_MIN_MS;
   renderEditorMessages();

@@ -45,6 +45,19 @@ fn a_key_is_put_found_read_and_deleted_by_hand() {
 
 #[test]
 #[ignore = "drives a browser"]
+fn the_complaint_about_an_empty_key_ends_when_the_key_is_added() {
+    let Some((browser, _server, mut connection)) = open_page() else { return };
+    browser.press("#delete", "Could not delete “”: the key is empty");
+    browser.type_into("#value", "Dylan");
+    browser.press("#put", "Could not store “”: the key is empty");
+
+    browser.type_into("#name", "name");
+    browser.press("#put", "Stored.");
+    connection.expect_value("name", "Dylan");
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn keys_are_sorted_and_shown_in_pages() {
     let Some(browser) = Browser::start() else { return };
     let server = Server::start(&[]);
