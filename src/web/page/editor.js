@@ -39,21 +39,35 @@ async function loadValue(target) {
 /** Stores the form as the value of the current key. */
 function storeValue() {
   const target = currentTarget();
-  if (!isEditable() || !confirmOverwrite()) {
+  if (!isEditable()) {
+    return;
+  }
+
+  // On a node that hangs, each impatient click would delay the key's later writes by one more timeout.
+  const pendingClaim = lastPendingWrite(target.key)?.claim;
+  if (repeatsPendingWrite(STORE, target) && isFormAsClaimed(pendingClaim)) {
+    renewClaim(pendingClaim);
+    return;
+  }
+
+  if (!confirmOverwrite()) {
     return;
   }
 
   const claim = claimForm();
-  enqueueWrite(STORE, target, async () => {
-    let deadline = deadlineOf(claim.ttl);
-    if (hasPassed(deadline)) {
-      askToDropDeadline(target.key, "Store");
-      deadline = null;
-    }
+  enqueueWrite(STORE, target, () => storeClaim(target, claim), claim);
+}
 
-    const version = await writeKey(target, claim.text, deadline);
-    markStored(claim, version, deadline);
-  });
+/** Stores what the form held at the click that made `claim`. */
+async function storeClaim(target, claim) {
+  let deadline = deadlineOf(claim.ttl);
+  if (hasPassed(deadline)) {
+    askToDropDeadline(target.key, "Store");
+    deadline = null;
+  }
+
+  const version = await writeKey(target, claim.text, deadline);
+  markStored(claim, version, deadline);
 }
 
 /** Throws unless the user wants to make a value permanent whose deadline has passed. */

@@ -73,7 +73,8 @@ function reportFailure(report, error) {
 function reportSuccess(report, message) {
   const { kind, key } = report;
 
-  // After a double click on Put, "Stored" and "Could not store" would contradict each other.
+  // This write may have waited for one that failed. "Stored" and "Could not store" would then contradict
+  // each other.
   for (const earlier of writeReports) {
     if (earlier.severity === "bad" && earlier.kind === kind && isSameKey(earlier.key, key)) {
       earlier.text += ". A later attempt succeeded.";

@@ -46,6 +46,16 @@ function ownsForm(claim) {
   return claim === formClaim;
 }
 
+/** Whether the fields ask for the same write as at `claim`. Retyped seconds may not: see ttl_field.js. */
+function isFormAsClaimed({ text, ttl }) {
+  return valueField.value === text && ttlField.value === ttl.text && isTtlEdited() === ttl.isEdited;
+}
+
+/** Makes `claim` the latest one again, in case the user has ended it by retyping the key. */
+function renewClaim(claim) {
+  formClaim = claim;
+}
+
 function isEditable() {
   return readOnlyReason === "";
 }

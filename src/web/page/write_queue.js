@@ -15,14 +15,14 @@ const STORE = { running: "Storing", done: "Stored", failed: "Could not store" };
 const DELETE = { running: "Deleting", done: "Deleted", failed: "Could not delete" };
 const RESTORE = { running: "Restoring", done: "Restored", failed: "Could not restore" };
 
-/** The writes that have not ended, oldest first, as `{ kind, target, ended }`. */
+/** The writes that have not ended, oldest first, as `{ kind, target, claim, ended }`. */
 const pendingWrites = new Set();
 
 function lastPendingWrite(key) {
   return [...pendingWrites].findLast(write => isSameKey(write.target.key, key));
 }
 
-/** Whether a click would only repeat the write that the user is waiting for. */
+/** Whether the last write that the key is waiting for has this kind, and goes to the same node. */
 function repeatsPendingWrite(kind, target) {
   const last = lastPendingWrite(target.key);
   return last?.kind === kind && last.target.node === target.node;
@@ -30,10 +30,11 @@ function repeatsPendingWrite(kind, target) {
 
 /**
  * Calls the async function `perform` when it is its turn. Returns a promise of what it threw, or of null.
- * `perform` may return a message, which replaces the usual words for a success.
+ * `perform` may return a message, which replaces the usual words for a success. A Put passes its `claim`
+ * (form.js), so that the next Put can tell whether it would store the same.
  */
-function enqueueWrite(kind, target, perform) {
-  const write = { kind, target };
+function enqueueWrite(kind, target, perform, claim = null) {
+  const write = { kind, target, claim };
   write.ended = runWriteAfter(lastPendingWrite(target.key), write, perform);
   pendingWrites.add(write);
   return write.ended;

@@ -9,12 +9,19 @@ let nextHold = null;
 let runningLoadCount = 0;
 window.startedLoadCount = 0;
 
+/** The body of each PUT that the page has sent. */
+window.sentValues = [];
+
 window.holdNext = (method, outcome) => {
   nextHold = { method, outcome };
   window.release = null;
 };
 
 window.fetch = async (url, options) => {
+  if (options?.method === "PUT") {
+    window.sentValues.push(options.body);
+  }
+
   const isHeld = url.includes("/keys/") && (options?.method ?? "GET") === nextHold?.method;
   if (!isHeld) {
     return realFetch(url, options);

@@ -101,6 +101,11 @@ impl EditorPage {
         )
     }
 
+    /// Returns the value of each `PUT` that the page has sent, with spaces between them.
+    pub fn sent_values(&self) -> String {
+        self.string("sentValues.join(' ')")
+    }
+
     /// From now on, answers yes to a question that has these words. The default is no.
     pub fn agree_to(&self, words: &str) {
         self.browser.run(&format!("agreesTo.push({words:?})"));

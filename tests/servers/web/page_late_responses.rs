@@ -2,8 +2,9 @@
 //! the user does while a response is late.
 //!
 //! Each case clicks a button for the key `k`, whose value is `old`, and holds back one response.
-//! Meanwhile, the user chooses another key or node, types `typed`, or clicks again. Before Put, the
-//! user has typed `new`, and before Undo, `k` has been deleted.
+//! Meanwhile, the user chooses another key or node, types `typed`, clicks again, or resubmits,
+//! which is to type and then click. Before Put, the user has typed `new`, and before Undo, `k` has
+//! been deleted.
 
 use super::editor_page::EditorPage;
 use crate::common::{assert_has, assert_like, split_args, transcript_steps};
@@ -28,7 +29,8 @@ const CASES: &str = "
     put      PUT     fails     key       -> old    other=safe  -
     put      PUT     fails     node      -> old    k=new       -
     put      PUT     fails     typing    -> old    k=typed     -
-    put      PUT     fails     click     -> new    k=new       -
+    put      PUT     fails     click     -> old    k=new       -
+    put      PUT     fails     resubmit  -> typed  k=typed     -
 
     delete   GET     succeeds  key       -> nil    other=safe  k
     delete   GET     succeeds  node      -> nil    k=…         k
@@ -92,7 +94,7 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
         let messages = page.messages();
         let has_write_failed = outcome == "fails" && button != "get";
         assert_eq!(messages.contains("“k”: no leader"), has_write_failed, "{messages}");
-        let was_repeated = has_write_failed && button == "put" && meanwhile == "click";
+        let was_repeated = meanwhile == "resubmit";
         assert_eq!(messages.contains("A later attempt succeeded"), was_repeated, "{messages}");
         if meanwhile == "typing" && button != "get" {
             assert_eq!(page.browser.eval("isDirty()"), true, "the typed text counts as unsaved");
@@ -101,6 +103,55 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
             // The page would take a wrong value for another client's write, and soon reload it.
             assert_eq!(page.browser.eval("startedLoadCount"), load_count, "the form is left alone");
         }
+    }
+}
+
+/// A write waits for the earlier writes of its key. If every click on a node that hangs were sent,
+/// each would delay a write to a healthy node by one more timeout.
+#[test]
+#[ignore = "drives a browser"]
+fn a_put_is_ignored_only_if_it_repeats_the_last_waiting_write() {
+    // While a Put of `A` with the loaded seconds is waiting, the user takes these steps.
+    const STEPS_AND_SENT_VALUES: &str = "
+        put put put                             -> A
+        value=B value=A put                     -> A
+        value=B put put value=A put put         -> A B A
+        node put put                            -> A A
+        ttl=50 put put ttl=60 put               -> A A A
+        retype-ttl put retype-ttl put           -> A A
+        ttl=50 put name=k2 name=k put           -> A A
+        delete put                              -> A A
+    ";
+    let Some(mut page) = EditorPage::start() else { return };
+
+    for (steps, sent_values) in transcript_steps(STEPS_AND_SENT_VALUES) {
+        page.reset();
+        page.agree_to("Discard them?");
+        page.local.check("SET k old EX 1000 -> +OK");
+        page.press("get");
+        page.enter("value", "A");
+
+        page.click_and_hold("put", "PUT", "succeeds");
+        for step in split_args(steps) {
+            take_step(&page, step);
+        }
+        page.release();
+
+        assert_eq!(page.sent_values(), sent_values, "{steps}");
+        assert_eq!(page.browser.eval("isDirty()"), false, "the form counts as stored: {steps}");
+    }
+}
+
+/// A step is the id of a button, `FIELD=TEXT`, `node` or `retype-ttl`.
+fn take_step(page: &EditorPage, step: &str) {
+    if let Some((field, text)) = step.split_once('=') {
+        page.enter(field, text);
+    } else if step == "retype-ttl" {
+        page.enter("ttl", &page.field("ttl"));
+    } else if step == "node" {
+        page.browser.run("chooseOtherNode()");
+    } else {
+        page.click(step);
     }
 }
 
@@ -127,6 +178,10 @@ fn act_meanwhile(page: &EditorPage, action: &str, button: &str) {
         }
         "typing" => page.enter("value", "typed"),
         "click" => page.click(button),
+        "resubmit" => {
+            page.enter("value", "typed");
+            page.click(button);
+        }
         _ => panic!("unknown action: {action}"),
     }
 }
