@@ -63,11 +63,19 @@ function confirmOverwrite() {
     return true;
   }
 
-  const { record } = selectedNode();
-  const removesExpiry = isLiveRecord(record) && record.end_ms !== null && ttlField.value.trim() === "";
-  const question = removesExpiry ? "Overwrite it, and remove its expiry?" : "Overwrite it?";
   const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
-  return confirm(`${warning} ${question}`);
+  return confirm(`${warning} ${overwriteQuestion(selectedNode().record)}`);
+}
+
+/** The other client may have changed only the expiry, which Put would undo. So the question names it. */
+function overwriteQuestion(record) {
+  const isLive = isLiveRecord(record);
+  const formHasExpiry = ttlField.value.trim() !== "";
+
+  if (isLive && record.end_ms !== null) {
+    return `Overwrite it, and ${formHasExpiry ? "replace" : "remove"} its expiry?`;
+  }
+  return isLive && formHasExpiry ? "Overwrite it, and add an expiry?" : "Overwrite it?";
 }
 
 /** Reloads a value that another client has changed, or warns if that would discard unsaved text. */

@@ -23,7 +23,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_undo_keeps_the_deadline,
         check_that_put_does_not_overtake_delete,
         check_that_put_keeps_the_deadline,
-        check_that_put_warns_before_it_removes_a_new_expiry,
+        check_that_put_warns_before_it_undoes_a_change_of_the_expiry,
         check_that_only_a_loaded_ttl_belongs_to_its_key,
         check_that_an_invalid_ttl_stores_nothing,
         check_that_a_reload_swallows_no_typing,
@@ -198,13 +198,22 @@ fn check_that_put_keeps_the_deadline(page: &mut EditorPage) {
     assert_asks_after_the_deadline(page, "put");
 }
 
-fn check_that_put_warns_before_it_removes_a_new_expiry(page: &mut EditorPage) {
-    page.enter("value", "mine");
-    page.local.check("EXPIRE k 1000 -> :1");
-    page.browser.wait_for_text("#editor-message", "The key has changed since you read it.");
+fn check_that_put_warns_before_it_undoes_a_change_of_the_expiry(page: &mut EditorPage) {
+    for (loaded, change, question) in [
+        ("SET k old", "EXPIRE k 1000", "Overwrite it, and remove its expiry?"),
+        ("SET k old EX 1000", "EXPIRE k 5000", "Overwrite it, and replace its expiry?"),
+        ("SET k old EX 1000", "PERSIST k", "Overwrite it, and add an expiry?"),
+    ] {
+        page.reset();
+        page.local.check(&format!("{loaded} -> +OK"));
+        page.press("get");
+        page.enter("value", "mine");
 
-    page.press("put");
-    assert_has(page.take_questions(), "Overwrite it, and remove its expiry?");
+        page.local.check(&format!("{change} -> :1"));
+        page.browser.wait_for_text("#editor-message", "The key has changed since you read it.");
+        page.press("put");
+        assert_has(page.take_questions(), question);
+    }
 }
 
 fn check_that_only_a_loaded_ttl_belongs_to_its_key(page: &mut EditorPage) {
