@@ -124,6 +124,14 @@ function initEditor() {
     }
   });
 
+  // When the user comes Back, WebKit resets each field that has `autocomplete="off"` to its default value.
+  // The form would lose its key and its seconds, and the next Put would make the value permanent.
+  window.addEventListener("pagehide", () => {
+    for (const field of document.querySelectorAll("input")) {
+      field.defaultValue = field.value;
+    }
+  });
+
   // Cancelling this event makes the browser ask before it leaves the page.
   window.addEventListener("beforeunload", event => {
     if (isDirty()) {

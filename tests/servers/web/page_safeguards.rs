@@ -24,6 +24,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_put_does_not_overtake_delete,
         check_that_put_keeps_the_deadline,
         check_that_put_warns_before_it_undoes_a_change_of_the_expiry,
+        check_that_back_keeps_the_key_and_the_deadline,
         check_that_only_a_loaded_ttl_belongs_to_its_key,
         check_that_an_invalid_ttl_stores_nothing,
         check_that_a_reload_swallows_no_typing,
@@ -214,6 +215,25 @@ fn check_that_put_warns_before_it_undoes_a_change_of_the_expiry(page: &mut Edito
         page.press("put");
         assert_has(page.take_questions(), question);
     }
+}
+
+/// Chromium leaves the fields alone, so this imitates what WebKit does when the user comes Back.
+fn check_that_back_keeps_the_key_and_the_deadline(page: &mut EditorPage) {
+    page.local.check("SET k old EX 1000 -> +OK");
+    page.press("get");
+
+    page.browser.run(
+        "window.dispatchEvent(new Event('pagehide'));
+         for (const field of document.querySelectorAll('[autocomplete=off]')) {
+           field.value = field.defaultValue;
+         }",
+    );
+    assert_eq!(page.field("name"), "k");
+
+    page.enter("value", "new");
+    page.press("put");
+    page.local.expect_value("k", "new");
+    assert_ttl_was_set_to(page, 1000);
 }
 
 fn check_that_only_a_loaded_ttl_belongs_to_its_key(page: &mut EditorPage) {
