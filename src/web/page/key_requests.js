@@ -9,8 +9,14 @@
 /** Later actions on a key wait for a write (write_queue.js), so no request may hang forever. */
 const KEY_REQUEST_TIMEOUT_MS = 60_000;
 
-/** The failure of a request that has certainly changed nothing. */
-class RefusalError extends Error {}
+/** The failure of a request that was never sent, or whose last attempt has changed nothing. */
+class RefusalError extends Error {
+  /** `status` is that of the response, or null if no request was sent. */
+  constructor(message, status = null) {
+    super(message);
+    this.status = status;
+  }
+}
 
 /** The failure of a write that may have taken effect, for example because only its response was lost. */
 class UnknownOutcomeError extends Error {}
@@ -47,7 +53,7 @@ async function requestKey(target, { method = "GET", query = "", body = null } = 
 
   const reason = (await response.text()).trim() || `status ${status}`;
   const isRefusal = status < 500 || status === 503 || status === 507;
-  throw isRefusal ? new RefusalError(reason) : new Error(reason);
+  throw isRefusal ? new RefusalError(reason, status) : new Error(reason);
 }
 
 /**

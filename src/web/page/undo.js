@@ -6,7 +6,7 @@
 // - A copy is dropped only when it has been restored, or when a later click has deleted another value. So
 //   there is usually one.
 // - The page keeps several copies if it cannot tell which value was deleted last. That happens when two
-//   deletes run at the same time, or when the response to a delete is lost.
+//   deletes run at the same time, or when a delete has failed but may have taken effect.
 // - Undo restores only a key that it has just found missing.
 
 // @ts-check
@@ -68,10 +68,15 @@ async function copyAndDelete(target, otherHolder, olderCopies) {
   try {
     await deleteKey(target);
   } catch (error) {
-    if (error instanceof UnknownOutcomeError) {
-      keepCopy(copy);
+    // If a node dies after the delete, a proxy may close the browser's connection. The browser then resends
+    // the request by itself, so a 503 can be the response to a second attempt.
+    const mayHaveDeleted = error instanceof UnknownOutcomeError || error.status === 503;
+    if (!mayHaveDeleted) {
+      throw error;
     }
-    throw error;
+
+    keepCopy(copy);
+    throw new UnknownOutcomeError(error.message);
   }
   keepCopy(copy);
   dropCopies(olderCopies);

@@ -29,8 +29,7 @@ window.fetch = async (url, options) => {
 
   const { outcome } = nextHold;
   nextHold = null;
-  const refusal = new Response("no leader", { status: 503 });
-  const response = outcome === "fails" ? refusal : await realFetch(url, options);
+  const response = await respond(url, options, outcome);
 
   await new Promise(resolve => {
     window.release = resolve;
@@ -40,6 +39,20 @@ window.fetch = async (url, options) => {
   }
   return response;
 };
+
+/** See `click_and_hold` in editor_page.rs for the outcomes. */
+async function respond(url, options, outcome) {
+  const unavailable = new Response("no leader", { status: 503 });
+  if (outcome === "fails") {
+    return unavailable;
+  }
+  if (outcome === "is forbidden") {
+    return new Response("forbidden", { status: 403 });
+  }
+
+  const response = await realFetch(url, options);
+  return outcome === "is resent" ? unavailable : response;
+}
 
 // An obsolete read should leave no trace in the document, so only this count shows when it has ended.
 for (const name of ["loadValue", "reloadInBackground"]) {

@@ -63,8 +63,15 @@ impl EditorPage {
         self.wait_until_idle();
     }
 
-    /// Clicks a button, and holds back the response to its first request with `method`. That
-    /// request `succeeds`, or `fails` without an effect, or has its effect and then `is lost`.
+    /// Clicks a button, and holds back the response to its first request with `method`.
+    ///
+    /// | outcome | takes effect | response |
+    /// |---|---|---|
+    /// | `succeeds` | yes | the node's |
+    /// | `fails` | no | 503 |
+    /// | `is forbidden` | no | 403 |
+    /// | `is lost` | yes | none |
+    /// | `is resent` | yes | 503, as if to a second attempt |
     pub fn click_and_hold(&self, id: &str, method: &str, outcome: &str) {
         self.browser.run(&format!("holdNext('{method}', '{outcome}')"));
         self.click(id);

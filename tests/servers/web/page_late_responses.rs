@@ -45,10 +45,10 @@ const CASES: &str = "
     delete   DELETE  succeeds  node      -> nil    k=…         k
     delete   DELETE  succeeds  typing    -> nil    k=typed     k
     delete   DELETE  succeeds  click     -> nil    k=          k
-    delete   DELETE  fails     key       -> old    other=safe  -
-    delete   DELETE  fails     node      -> old    k=…         -
-    delete   DELETE  fails     typing    -> old    k=typed     -
-    delete   DELETE  fails     click     -> old    k=old       -
+    delete   DELETE  fails     key       -> old    other=safe  k
+    delete   DELETE  fails     node      -> old    k=…         k
+    delete   DELETE  fails     typing    -> old    k=typed     k
+    delete   DELETE  fails     click     -> old    k=old       k
 
     undo     GET     succeeds  key       -> old    other=safe  -
     undo     GET     succeeds  node      -> old    k=…         -
@@ -93,7 +93,9 @@ fn a_late_response_changes_only_what_was_chosen_at_the_click() {
 
         let messages = page.messages();
         let has_write_failed = outcome == "fails" && button != "get";
-        assert_eq!(messages.contains("“k”: no leader"), has_write_failed, "{messages}");
+        let failure =
+            if method == "DELETE" { "“k” may have failed" } else { "“k”: no leader" };
+        assert_eq!(messages.contains(failure), has_write_failed, "{messages}");
         let was_repeated = meanwhile == "resubmit";
         assert_eq!(messages.contains("A later attempt succeeded"), was_repeated, "{messages}");
         if meanwhile == "typing" && button != "get" {

@@ -17,6 +17,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_delete_asks_if_it_gets_no_copy,
         check_that_delete_copies_a_value_that_only_another_node_has,
         check_that_an_unknown_outcome_keeps_both_copies,
+        check_that_a_503_is_in_doubt_only_for_a_delete_with_a_copy,
         check_that_overlapping_deletes_keep_both_copies,
         check_that_undo_restores_only_a_missing_key_on_the_selected_node,
         check_that_undo_recognizes_the_value_that_it_has_restored,
@@ -64,8 +65,9 @@ fn check_that_the_copy_lasts_until_another_value_is_deleted(page: &mut EditorPag
     assert_like(page.messages(), "“missing” was already missing on …");
 
     page.load("other");
-    page.click_and_hold("delete", "DELETE", "fails");
+    page.click_and_hold("delete", "DELETE", "is forbidden");
     page.release();
+    assert_has(page.messages(), "Could not delete “other”");
     assert_eq!(page.undo_keys(), "k");
 
     page.press("delete");
@@ -112,6 +114,23 @@ fn check_that_an_unknown_outcome_keeps_both_copies(page: &mut EditorPage) {
     page.press("undo");
     page.press("undo");
     page.local.check("MGET k other -> ['old', 'safe']");
+}
+
+fn check_that_a_503_is_in_doubt_only_for_a_delete_with_a_copy(page: &mut EditorPage) {
+    page.click_and_hold("delete", "DELETE", "is resent");
+    page.release();
+    assert_has(page.messages(), "Deleting “k” may have failed");
+    page.press("undo");
+    page.local.expect_value("k", "old");
+
+    page.enter("name", "missing");
+    page.click_and_hold("delete", "DELETE", "fails");
+    page.release();
+    assert_has(page.messages(), "Could not delete “missing”");
+
+    page.click_and_hold("put", "PUT", "fails");
+    page.release();
+    assert_has(page.messages(), "Could not store “missing”");
 }
 
 fn check_that_overlapping_deletes_keep_both_copies(page: &mut EditorPage) {
