@@ -67,7 +67,7 @@ async function readKey(target, bytesMax = Infinity) {
     return null;
   }
 
-  const version = versionFromEtag(response);
+  const version = await findVersion(target, response);
   const deadline = await findDeadline(target, response, requestedAt);
 
   // A proxy that compresses the response leaves out its length.
@@ -87,7 +87,7 @@ async function readKey(target, bytesMax = Infinity) {
  * key's record has the exact deadline, but by the node's clock. That clock may differ from the browser's, so
  * this clamps the record's deadline to the earliest and the latest time that `Ttl` can mean.
  */
-async function findDeadline({ key, node }, response, requestedAt) {
+async function findDeadline(target, response, requestedAt) {
   if (!response.headers.has("Ttl")) {
     return null;
   }
@@ -96,14 +96,32 @@ async function findDeadline({ key, node }, response, requestedAt) {
   const earliest = requestedAt + (seconds - 1) * 1000;
   const latest = Date.now() + seconds * 1000;
 
-  const record = await fetchJson(node, `/records/${key.encoded}`).catch(() => null);
+  const record = await fetchRecord(target);
   return Math.max(earliest, Math.min(record?.end_ms ?? latest, latest));
+}
+
+/**
+ * Returns the version of the value that `response` has read or stored, in the form that `versionOf` returns.
+ *
+ * The ETag has the version as 32 hexadecimal digits. Raft mode adds the cluster id, and a proxy that
+ * compresses may add `W/` or `-gzip`, or remove the header. Without those digits, this takes the version of
+ * the key's record. That is the second choice, because another client may have written the key in between.
+ */
+async function findVersion(target, response) {
+  const digits = response.headers.get("ETag")?.match(/[0-9a-f]{32}/)?.[0];
+  return digits ?? versionOf(await fetchRecord(target));
+}
+
+/** Returns the node's record of the key (see inspector.js), or null if it has none or the request fails. */
+function fetchRecord({ key, node }) {
+  return fetchJson(node, `/records/${key.encoded}`).catch(() => null);
 }
 
 /** Stores `body` until `deadline`, or forever if that is null. Returns the new version. */
 async function writeKey(target, body, deadline) {
   const query = deadline === null ? "" : `?ttl=${secondsUntil(deadline)}`;
-  return versionFromEtag(await requestWrite(target, { method: "PUT", query, body }));
+  const response = await requestWrite(target, { method: "PUT", query, body });
+  return findVersion(target, response);
 }
 
 function deleteKey(target) {
@@ -125,14 +143,4 @@ function secondsUntil(deadline) {
 
 function hasPassed(deadline) {
   return deadline !== null && deadline <= Date.now();
-}
-
-/**
- * Returns the version in a response's ETag, in the form that `versionOf` returns. The tag is 32
- * hexadecimal digits in quotes. In Raft mode, a dot and the cluster id follow the digits.
- */
-function versionFromEtag(response) {
-  const etag = response.headers.get("ETag") ?? "";
-  const digits = etag.split(".")[0].replace(/\W/g, "");
-  return digits.padStart(32, "0");
 }

@@ -54,6 +54,30 @@ async function respond(url, options, outcome) {
   return outcome === "is resent" ? unavailable : response;
 }
 
+/**
+ * Like a proxy, changes the ETag of each successful response. `VERSION` in `pattern` stands for the text of
+ * the node's tag, and an empty pattern removes the header.
+ */
+window.rewriteEtags = pattern => {
+  const previousFetch = window.fetch;
+  window.fetch = async (url, options) => {
+    const response = await previousFetch(url, options);
+    const tag = response.headers.get("ETag");
+    if (!response.ok || tag === null) {
+      return response;
+    }
+
+    const headers = new Headers(response.headers);
+    if (pattern === "") {
+      headers.delete("ETag");
+    } else {
+      headers.set("ETag", pattern.replace("VERSION", tag.replaceAll('"', "")));
+    }
+    const { status } = response;
+    return new Response(status === 204 ? null : response.body, { status, headers });
+  };
+};
+
 // An obsolete read should leave no trace in the document, so only this count shows when it has ended.
 for (const name of ["loadValue", "reloadInBackground"]) {
   const realLoad = window[name];

@@ -29,6 +29,7 @@ fn no_deleted_value_expiry_or_typed_text_is_lost() {
         check_that_only_a_loaded_ttl_belongs_to_its_key,
         check_that_an_invalid_ttl_stores_nothing,
         check_that_a_reload_swallows_no_typing,
+        check_that_a_proxy_neither_invents_nor_hides_a_change,
         check_that_a_warning_is_announced_once,
         check_that_an_experiment_keeps_typed_text,
         check_that_a_closed_experiment_sends_no_write,
@@ -296,6 +297,25 @@ fn check_that_a_reload_swallows_no_typing(page: &mut EditorPage) {
 
     page.press("put");
     assert_has(page.take_questions(), "Overwrite it?");
+}
+
+fn check_that_a_proxy_neither_invents_nor_hides_a_change(page: &mut EditorPage) {
+    for etag in [r#"W/"VERSION""#, r#""VERSION-gzip""#, r#""0""#, ""] {
+        page.reset();
+        page.browser.run(&format!("rewriteEtags({etag:?})"));
+        page.press("get");
+
+        // The first Put has the version from a read, and the second has the one from a write.
+        for value in ["first", "second"] {
+            page.enter("value", value);
+            page.browser.wait_until("localNode.recordRequestedAt > loadedAt + APPLY_GRACE_MS");
+            page.press("put");
+            assert_eq!(page.take_questions(), "", "ETag: {etag}");
+        }
+
+        page.local.set("k", "theirs");
+        page.browser.wait_for_value("theirs");
+    }
 }
 
 fn check_that_a_warning_is_announced_once(page: &mut EditorPage) {
