@@ -26,8 +26,8 @@
 //! - A module that was renamed becomes a module here, which re-exports the items that it had.
 //! - A type that must grow, but whose variants or fields are all public, leaves a frozen copy here.
 //!
-//! `tests/compatibility/main.rs` calls the old names, and `.ci/public-paths` checks that none is
-//! lost.
+//! `.ci/public-paths` checks that no old name is lost. `tests/compatibility/main.rs` calls some of
+//! them, and most of the others only forward to their replacements.
 
 #![allow(deprecated, missing_docs)]
 
