@@ -37,6 +37,64 @@ fn a_follower_has_entries_on_disk_before_it_acknowledges_them() {
     }
 }
 
+/// The last entry that the follower in [`replace_entries_during_fsync`] has committed.
+const COMMITTED: EntryId = EntryId { index: 1, term: 1 };
+
+/// Node 2 sends a follower the entries 2 and 3, and `replacement` arrives before their fsync has
+/// returned. Returns what node 2 is told.
+fn replace_entries_during_fsync(replacement: &AppendEntries) -> Result<AppendOutcome> {
+    let disk = ModelDisk::default();
+    let node = TestNode::start(&disk);
+    let first = append_request(FOLLOWER_TERM, LOG_START, 1, &[first_entry(COMMITTED.term)]);
+    node.append(&first).expect("accepted");
+
+    let entries = [put_entry(2, FOLLOWER_TERM, "a", "1"), put_entry(3, FOLLOWER_TERM, "b", "1")];
+    let original = append_request(FOLLOWER_TERM, COMMITTED, 1, &entries);
+
+    disk.set_faults(Faults { fsync_hangs: true, ..Faults::default() });
+    thread::scope(|scope| {
+        let connection = scope.spawn(|| node.append(&original));
+        wait_until_log_ends_with(&node, last_id(&original.entries));
+
+        scope.spawn(|| node.append(replacement).expect("accepted"));
+        wait_until_log_ends_with(&node, last_id(&replacement.entries));
+
+        disk.set_faults(Faults::default());
+        connection.join().expect("the connection does not panic")
+    })
+}
+
+fn wait_until_log_ends_with(node: &TestNode, entry: EntryId) {
+    wait_for("the entries to be appended", || {
+        let last = node.consensus.driver.inspect_replica(|replica| replica.log().last());
+        (last == entry).then_some(())
+    });
+}
+
+/// The follower's log is durable up to index 3 in the end, but with the next leader's entries. If
+/// the old leader counted this follower, it would acknowledge writes that no majority has.
+#[test]
+fn entries_that_a_new_leader_replaces_during_their_fsync_are_not_acknowledged() {
+    let term = FOLLOWER_TERM + 1;
+    let entries = [put_entry(2, term, "a", "2"), put_entry(3, term, "b", "2")];
+
+    let outcome = replace_entries_during_fsync(&append_request(term, COMMITTED, 1, &entries));
+
+    assert_eq!(outcome.expect("the node replies"), AppendOutcome::StaleTerm);
+}
+
+/// No correct leader contradicts itself. If one does, the term cannot show that the entries are
+/// gone, and the follower must still not claim to have them.
+#[test]
+fn entries_that_their_own_leader_cuts_off_during_their_fsync_are_not_acknowledged() {
+    let entries = [put_entry(2, COMMITTED.term, "a", "2")];
+    let replacement = append_request(FOLLOWER_TERM, COMMITTED, 1, &entries);
+
+    let outcome = replace_entries_during_fsync(&replacement);
+
+    outcome.expect_err("the follower no longer has entry 3");
+}
+
 /// A heartbeat in flight does not count as contact. If it waited for a slow fsync of the commit
 /// marker, the leader would step down after each write.
 #[test]
@@ -82,6 +140,24 @@ fn a_candidate_has_its_own_vote_on_disk_before_it_asks_for_others() {
     for state in states_after_power_loss(&disk) {
         assert_eq!(state.voted_for, Some(OWN_ID));
     }
+}
+
+/// A restart may forget the candidate's vote for itself. The node could then vote for another
+/// candidate in the same term, and both could win.
+#[test]
+fn a_candidate_whose_own_vote_fails_to_reach_the_disk_asks_for_no_others() {
+    let disk = ModelDisk::default();
+    let (node, mut link) = follower_of_node_2(&disk);
+    node.let_election_timer_expire();
+    link.grant_vote();
+
+    disk.set_faults(failing_fsync());
+    link.poll().expect_err("the request must not leave the node");
+
+    // The next fsync would succeed, but without storing the vote.
+    disk.set_faults(Faults::default());
+    link.break_and_reconnect();
+    assert_eq!(link.try_receive(), None);
 }
 
 #[test]

@@ -4,7 +4,9 @@
 //! The delay can be longer than that, so the node must not need the election to apply its log.
 
 use super::*;
+use crate::durability::tests::POLICIES;
 use crate::raft::Replica;
+use crate::raft::replica::INITIAL_TERM;
 
 fn create_alone(disk: &ModelDisk, policy: FsyncPolicy) -> TestNode {
     let node = TestNode::open(disk, policy).expect("starts");
@@ -24,6 +26,34 @@ fn a_lone_creator_applies_its_first_entry_before_its_election() {
 
     assert_eq!(apply(&node), 1);
     assert!(!node.consensus.driver.inspect_replica(Replica::is_leader));
+}
+
+/// The node would announce a cluster of which its next start may find no trace.
+#[test]
+fn no_cluster_is_created_if_the_fsync_of_its_term_fails() {
+    for policy in POLICIES {
+        let disk = ModelDisk::default();
+        let node = TestNode::open(&disk, policy).expect("starts");
+        disk.set_faults(failing_fsync());
+
+        let created = node.consensus.creation.create_alone("localhost:1");
+
+        assert!(created.is_err(), "{policy:?}: the node starts with a cluster that is not on disk");
+        assert_eq!(apply(&node), 0, "{policy:?}");
+    }
+}
+
+/// The node has voted for an earlier creator, so its term is on disk and needs no fsync.
+#[test]
+fn no_cluster_is_created_if_the_fsync_of_its_first_entry_fails() {
+    let disk = ModelDisk::default();
+    let node = TestNode::start(&disk);
+    assert!(node.vote(INITIAL_TERM, VoteKind::Vote).expect("the node replies"));
+    disk.set_faults(failing_fsync());
+
+    node.consensus.creation.create_alone("localhost:1").expect_err("the entry is not on disk");
+
+    assert_eq!(apply(&node), 0);
 }
 
 /// Returns the disk of a lone creator that has been elected, but has recorded no commit index.
