@@ -83,6 +83,43 @@ fn a_watermark_is_reported_only_after_an_fsync_whatever_the_policy() {
     assert!(node.is_on_disk("k"));
 }
 
+/// The peer would drop its tombstone because of the report. A power loss could then take this
+/// node's copy too, and leave the deleted value in its log.
+#[test]
+fn a_watermark_is_not_reported_if_the_log_fails_during_the_poll() {
+    for is_own_fsync in [true, false] {
+        let node = DurableNode::new(FsyncPolicy::Never);
+        let session = &mut node.connect_peer();
+        node.serve_peer(session, batch_with_value("k")).unwrap();
+        node.serve_peer(session, POLL).unwrap();
+        node.serve_peer(session, batch(&[record("k", None, START_MS + 1)])).unwrap();
+
+        node.disk.set_faults(Faults { fsync_fails: true, ..Faults::default() });
+        if !is_own_fsync {
+            // Another thread finds the fault, after the poll has checked that the log is writable.
+            let log = Arc::clone(&node.log);
+            node.replication.interrupt_next_uptime_read(move || assert!(log.fsync().is_err()));
+        }
+        let reply = node.serve_peer(session, POLL);
+
+        assert!(reply.is_err(), "the delete is not on disk, but the peer got {reply:?}");
+        assert!(node.log.is_read_only());
+    }
+}
+
+/// The peer takes a report to mean that the batches before its poll have been merged. But a
+/// connection that has been replaced refuses them.
+#[test]
+fn a_poll_on_an_old_connection_gets_no_report() {
+    let node = DurableNode::new(FsyncPolicy::Never);
+    let old = &mut node.connect_peer();
+    let new = &mut node.connect_peer();
+
+    node.serve_peer(old, POLL).expect_err("the connection is fenced");
+
+    node.serve_peer(new, POLL).expect("the new connection gets a report");
+}
+
 /// After a restart, the saved watermark and members are all that is left of the report.
 #[test]
 fn a_watermark_is_not_reported_while_the_membership_cannot_be_saved() {
