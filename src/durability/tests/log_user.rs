@@ -84,18 +84,23 @@ impl LogUser {
     /// Writes and commits `count` new keys, each in a frame of its own.
     pub fn write_frames(&self, count: usize) -> Result<()> {
         for _ in 0..count {
-            let key = format!("key{}", self.store.size().keys);
-            let keep_tombstone = false;
-            let outcome = self.store.write(
-                key.as_bytes(),
-                Some(b"value"),
-                keep_tombstone,
-                |_| Version { time: 1, origin: 1 },
-                |record| self.append(record),
-            );
-            self.log.persist(outcome.position)?;
+            self.write_new_key(b"value")?;
         }
         Ok(())
+    }
+
+    /// Writes and commits one new key with the given value.
+    pub fn write_new_key(&self, value: &[u8]) -> Result<()> {
+        let key = format!("key{}", self.store.size().keys);
+        let keep_tombstone = false;
+        let outcome = self.store.write(
+            key.as_bytes(),
+            Some(value),
+            keep_tombstone,
+            |_| Version { time: 1, origin: 1 },
+            |record| self.append(record),
+        );
+        self.log.persist(outcome.position)
     }
 
     fn append(&self, record: &[u8]) -> LogPosition {
