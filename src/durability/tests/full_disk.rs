@@ -150,3 +150,16 @@ fn a_failed_reservation_removes_its_file_only_if_it_began_empty_and_lacked_space
         assert_eq!(remaining_bytes, expected_bytes, "{kind} after {reserved_bytes} bytes");
     }
 }
+
+/// The node has no free file descriptor for a moment, and so cannot see how large its reserve is.
+#[test]
+fn a_reserve_that_cannot_be_opened_is_kept() {
+    const RESERVED_BYTES: usize = 100;
+    let disk = ModelDisk::with_files(&[(RESERVE_FILE, &[0; RESERVED_BYTES])]);
+    disk.set_faults(almost_no_space());
+    disk.fail_read_once_after(0);
+
+    reserve::extend(&disk, RESERVED_BYTES as u64).expect_err("the size is unknown");
+
+    assert_eq!(disk.contents(RESERVE_FILE).len(), RESERVED_BYTES);
+}
