@@ -210,7 +210,7 @@ fn a_removed_node_whose_handoff_has_failed_shows_that_and_advises_a_rescue() {
     let mut server = b.take();
     signal(server.pid(), "TERM");
     assert_eq!(server.exit_code(), Some(0));
-    assert_has(server.log(), "see 'When a handoff fails'");
+    assert_has(server.log(), "rescue its data as in 'Rejoining a cluster'");
     assert_lacks_message(server.log(), "src/replication", "start the node again");
 }
 
