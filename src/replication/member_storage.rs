@@ -209,8 +209,8 @@ fn save_membership(
     membership: &SavedMembership,
 ) -> Result<()> {
     // A read-only log cannot save the watermark, although the disk may have space for a small file.
-    // Save `node` anyway, or a removed node would forget its ban, and accept writes after a restart.
-    // Nothing in `node` depends on the watermark, or on the fsync that precedes it.
+    // Save `node` anyway, or a removed node would forget its ban, and accept writes after a
+    // restart. Nothing in `node` depends on the watermark, or on the fsync that precedes it.
     let watermark_result = durability.log.save_stable_watermark(membership.stable_watermark);
     let node_file_result = save_node_file(durability, file_on_disk, membership);
 

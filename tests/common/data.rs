@@ -12,7 +12,7 @@ pub fn put_keys(server: &Server, count: usize, bytes: usize) {
 }
 
 /// Writes 600 kB of small values that a full copy sends just before `key`, and returns their
-/// number. A copy goes shard by shard in the order of the keys, so `key` must not begin with a digit.
+/// number. A copy sorts the keys of each shard, so `key` must not begin with a digit.
 pub fn put_small_values_before(server: &Server, key: &str) -> usize {
     const COUNT: usize = 60;
     const VALUE_BYTES: usize = 10_000;

@@ -12,8 +12,8 @@ use crate::config::VALUE_BYTES_MAX;
 use crate::store::KeyValueStore;
 use crate::store::record::Entry;
 
-/// The most bytes that several records may take together. A receiver of any release accepts 128 KiB
-/// more, which is enough for the longest record alone, or for one more record without a large value.
+/// The most bytes that a batch with several large records may have. A receiver accepts 128 KiB
+/// more. That is enough for the longest record alone, and for a small record at the end of a batch.
 const SHARED_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The longest that a batch should take. After a slower one, the limit shrinks to what the

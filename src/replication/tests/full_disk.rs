@@ -77,7 +77,7 @@ fn the_poll_that_finds_the_disk_full_is_refused_like_later_ones() {
 }
 
 /// The disk fills between a peer's poll and its round. A record that the log has refused is still
-/// in the store. If the peer saw it there, its link would go live, and `WAIT` would count that copy.
+/// in the store. If the peer saw it there, its link would go live, and `WAIT` would count it.
 #[test]
 fn a_full_disk_shows_its_records_only_to_a_peer_whose_poll_it_has_refused() {
     for query in queries_that_show("filler") {
