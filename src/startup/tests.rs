@@ -18,7 +18,7 @@ use crate::base::types::{Index, NodeId};
 use crate::command::operation::{Action, Mutation, OpResult, Operation};
 use crate::config::{Configuration, Limits, Settings};
 use crate::consensus::log_budget::retained_log_bytes;
-use crate::consensus::wal_format::{encode, encode_commit};
+use crate::consensus::wal_format::{encode, encode_commit, encode_snapshot_header};
 use crate::durability::replay::RecordBatch;
 use crate::durability::segment::{SegmentKind, SegmentName};
 use crate::durability::{Durability, RecoveryTarget};
@@ -29,7 +29,7 @@ use crate::node::{ConnectionState, Node, PeerStatus};
 use crate::peers::messages::hello::{Hello, HelloRecipient};
 use crate::peers::messages::requests::PeerRequest;
 use crate::protocol::resp::Parser;
-use crate::raft::{Entry, Payload, WalRecord};
+use crate::raft::{Entry, EntryId, Membership, Payload, PersistentState, WalRecord};
 use crate::store::KeyValueStore;
 use crate::store::record::Record;
 use crate::store::version::Version;
@@ -285,6 +285,43 @@ fn a_raft_node_that_is_opened_with_salvage_names_the_safe_call() {
         let has_warned = warnings.try_iter().any(|text| text.contains("Node::force_new_cluster"));
         assert_eq!(has_warned, salvage);
     }
+}
+
+/// The snapshot is from the time when the node was alone. If it went back to that list of members,
+/// it would elect itself, and acknowledge writes that the rest of its cluster never sees.
+#[test]
+fn a_salvage_keeps_a_change_of_members_between_the_snapshot_and_a_gap() {
+    let alone = Arc::new(Membership::single_voter(1, 1, "a:1"));
+    let mut grown = Membership::clone(&alone);
+    grown.nodes.extend(Membership::single_voter(1, PEER_ID, "b:1").nodes);
+    let grown = Arc::new(grown);
+
+    let base = EntryId { index: 1, term: 1 };
+    let snapshot = PersistentState { term: 1, base, members: alone, ..PersistentState::default() };
+    let mut log = Vec::new();
+    for (index, payload) in [(2, Payload::Membership(Arc::clone(&grown))), (4, Payload::Noop)] {
+        encode(&WalRecord::Entry(Arc::new(Entry { index, term: 1, payload })), &mut log);
+    }
+    let segments = [
+        (
+            SegmentName { number: 1, kind: SegmentKind::RaftSnapshot },
+            encode_snapshot_header(&snapshot),
+        ),
+        (SegmentName { number: 2, kind: SegmentKind::RaftLog }, log),
+    ];
+
+    let configuration = Configuration { salvage: true, ..Configuration::default() };
+    let (state, ()) = recover_raft_log(&Arc::default(), &configuration, |target| {
+        let RecoveryTarget::ReplicatedLog(replay) = target else { unreachable!("this is Raft") };
+        for (name, records) in segments {
+            replay(Some(&RecordBatch { name, offset: 0, records }))?;
+        }
+        replay(None)
+    })
+    .unwrap();
+
+    assert_eq!(state.last().index, 4);
+    assert_eq!(state.members, grown);
 }
 
 /// The help texts in `/metrics` come from the manual, so its table must match the code.
