@@ -74,9 +74,9 @@ impl Context<'_> {
     /// that it sees there, and `WAIT` will count them as copies, so they must be fsynced first.
     pub(super) fn expose_shards(&mut self, peer: &InboundPeer, shards: Range<usize>) -> Result<()> {
         // A node with a full disk cannot fsync, but needs the peer's deletes to free space. The
-        // peer sends those only after it has compared the stores. So reply without an fsync, if
-        // the peer knows of the full disk, and therefore counts no copy here. Any other peer is
-        // refused, reconnects, and learns of the full disk from its first poll.
+        // peer sends those only after it has compared the stores, so it needs a reply. That is
+        // safe once the peer knows of the full disk, because its `WAIT` then leaves this node out.
+        // Any other peer is refused. It reconnects, and its first poll tells it of the full disk.
         let is_disk_full = self.node.log().is_some_and(|log| log.is_disk_full());
         if is_disk_full && peer.sends_only_deletes() {
             return Ok(());

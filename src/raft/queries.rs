@@ -260,7 +260,7 @@ impl Replica {
             Some(term) if term == entry.term => WaitOutcome::Succeeded,
             Some(_) if is_later_term_committed => WaitOutcome::Superseded,
             // Only a later leader can replace `entry`, and this log shows none. So this node may
-            // have diverged: the cluster has lost its entry, and committed `entry` instead.
+            // have diverged: it may hold a lost entry where the others have committed `entry`.
             Some(_) => WaitOutcome::Unknown,
             // The index has been compacted. If the last compacted entry is from the same leader,
             // the committed log equals that leader's up to there, so it includes `entry`.

@@ -42,8 +42,8 @@ type AskSeeds<'a> = &'a dyn Fn(&Survey, &[&str]) -> Vec<Answer>;
 /// Asks the seeds, and answers other nodes.
 pub(crate) struct Surveyor {
     configuration: Configuration,
-    /// The `--peer` addresses, each once. Two answers for one seed would pass for those of a name
-    /// with several IP addresses, which is asked again and again.
+    /// The `--peer` addresses, each once. A repeated seed would answer twice, and so look like a
+    /// name with several IP addresses. Such a name always counts as vacant, and is asked forever.
     seeds: Vec<String>,
     links: Arc<Links>,
     creation: Arc<Creation>,

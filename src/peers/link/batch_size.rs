@@ -12,8 +12,8 @@ use crate::config::VALUE_BYTES_MAX;
 use crate::store::KeyValueStore;
 use crate::store::record::Entry;
 
-/// The most bytes that a batch with several large records may have. A receiver accepts 128 KiB
-/// more. That is enough for the longest record alone, and for a small record at the end of a batch.
+/// The most bytes that a batch with several large records may have. The receiver's limit is 128 KiB
+/// higher. That margin covers the key of the longest record, or a small record that ends a batch.
 const SHARED_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The longest that a batch should take. After a slower one, the limit shrinks to what the
@@ -60,8 +60,8 @@ impl BatchLimits {
     }
 
     /// Adds the current record of `key` to `batch`, if there is one that the peer accepts. Returns
-    /// `false` if that record is too long, and must wait for the next batch. Any record fits into
-    /// an empty batch.
+    /// `false` only if the record is too long, and must wait for the next batch. Any record fits
+    /// into an empty batch.
     #[must_use]
     pub(crate) fn try_add(&self, key: &[u8], store: &KeyValueStore, batch: &mut Vec<u8>) -> bool {
         let batch_bytes = batch.len();
