@@ -45,13 +45,16 @@ async function requestKey(target, { method = "GET", query = "", body = null } = 
     return response;
   }
 
-  // The proxy responds with 404 too, for a node that has left the cluster. That response has no ETag.
   const { status } = response;
-  if (status === 404 && response.headers.has("ETag")) {
+  const reason = (await response.text()).trim() || `status ${status}`;
+
+  // A request for a node that has left the cluster gets 404 too, but with another text and no ETag. Either
+  // sign is enough, because a proxy may remove the header, or replace the text.
+  const isAboutKey = response.headers.has("ETag") || reason === "no such key";
+  if (status === 404 && isAboutKey) {
     return null;
   }
 
-  const reason = (await response.text()).trim() || `status ${status}`;
   const isRefusal = status < 500 || status === 503 || status === 507;
   throw isRefusal ? new RefusalError(reason, status) : new Error(reason);
 }

@@ -55,7 +55,7 @@ async function respond(url, options, outcome) {
 }
 
 /**
- * Like a proxy, changes the ETag of each successful response. `VERSION` in `pattern` stands for the text of
+ * Like a proxy, changes the ETag of each response. `VERSION` in `pattern` stands for the text of
  * the node's tag, and an empty pattern removes the header.
  */
 window.rewriteEtags = pattern => {
@@ -63,7 +63,7 @@ window.rewriteEtags = pattern => {
   window.fetch = async (url, options) => {
     const response = await previousFetch(url, options);
     const tag = response.headers.get("ETag");
-    if (!response.ok || tag === null) {
+    if (tag === null) {
       return response;
     }
 

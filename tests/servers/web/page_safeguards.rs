@@ -315,6 +315,11 @@ fn check_that_a_proxy_neither_invents_nor_hides_a_change(page: &mut EditorPage) 
 
         page.local.set("k", "theirs");
         page.browser.wait_for_value("theirs");
+
+        // Undo must first recognize the response for a missing key.
+        page.press("delete");
+        page.press("undo");
+        page.local.expect_value("k", "theirs");
     }
 }
 
