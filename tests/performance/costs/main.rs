@@ -1,8 +1,8 @@
 //! The resources that requests and connections use.
 //!
 //! - Overwriting a value allocates at most once: `allocations.rs`.
-//! - A pipeline is answered with one `write`, and an idle connection causes no reads:
-//!   `system_calls.rs`.
+//! - A pipeline is answered with one `write`, an idle connection causes no reads, and a node stops
+//!   yielding if that is slow: `system_calls.rs`.
 //! - Idle connections need little memory and do not slow other clients down, and a burst of new
 //!   connections is not turned away: `connections.rs`.
 //! - The threads share one arena of the allocator: `arenas.rs`.

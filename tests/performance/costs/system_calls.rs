@@ -1,11 +1,12 @@
 //! The server's system calls: one `write` for all the requests of one `read`, and none while idle.
 //!
-//! For a socket, these calls are named `sendto` and `recvfrom`.
+//! For a socket, these calls are named `sendto` and `recvfrom`. This file also counts the calls of
+//! `sched_yield`, with which a thread yields the processor.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, tempdir};
 
 use crate::common::{
     Server, binary, command_from, encode_pipeline, have_strace, require, wait_until,
@@ -51,17 +52,78 @@ fn an_idle_connection_costs_no_system_calls() {
     assert!(reads <= READS_MAX, "{reads} reads for one request");
 }
 
-/// A server that runs under `strace`, which writes a line to a file for each read and write.
+#[test]
+fn slow_yields_stop_socket_polling() {
+    require!(have_strace());
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&[]));
+}
+
+#[test]
+fn slow_yields_stop_the_yields_of_group_commit() {
+    require!(have_strace());
+    let directory = tempdir().unwrap();
+    let options = ["--fsync", "always", "--data-dir", directory.path().to_str().unwrap()];
+
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options));
+}
+
+/// A Raft write makes a client's thread, the log writer and the applier wait.
+#[test]
+fn slow_yields_stop_the_yields_of_raft() {
+    require!(have_strace());
+    let directory = tempdir().unwrap();
+    let options = ["--raft", "--data-dir", directory.path().to_str().unwrap()];
+
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options));
+}
+
+/// Fails if any step of a write still yields. Beside a busy program, each such yield would make the
+/// client wait for a whole time slice.
+fn assert_seldom_yields(traced: &TracedServer) {
+    const WRITES: usize = 400;
+    // Whatever the clients do, each pause ends with a few yields, and Raft's timer yields four
+    // times in each of its ten ticks a second.
+    const BACKGROUND_YIELDS_PER_SECOND_MAX: f64 = 60.0;
+
+    let mut connection = traced.server.connect();
+    wait_until("the node accepts writes", || {
+        connection.send("PUT key 0\n");
+        connection.read_line().starts_with("OK")
+    });
+    let yields_before = traced.count_calls("sched_yield");
+    let started_at = Instant::now();
+
+    for _ in 0..WRITES {
+        connection.assert_reply("PUT key 1\n", "OK\n");
+    }
+
+    let yields = traced.count_calls("sched_yield") - yields_before;
+    let background_yields = BACKGROUND_YIELDS_PER_SECOND_MAX * started_at.elapsed().as_secs_f64();
+    let allowed = WRITES / 10 + background_yields as usize;
+    assert!(yields <= allowed, "{yields} yields for {WRITES} writes, but {allowed} are allowed");
+}
+
+/// A server that runs under `strace`, which writes a line to a file for each traced system call.
 struct TracedServer {
     server: Server,
     trace_file: NamedTempFile,
 }
 
 impl TracedServer {
+    /// Traces reads and writes.
     fn start() -> TracedServer {
+        TracedServer::spawn("-e trace=recvfrom,sendto,read,write", &[])
+    }
+
+    /// Traces yields, and makes each take 2 ms longer, as if another program had got the processor.
+    fn start_with_slow_yields(options: &[&str]) -> TracedServer {
+        TracedServer::spawn("-e trace=sched_yield -e inject=sched_yield:delay_exit=2000", options)
+    }
+
+    fn spawn(strace_options: &str, server_options: &[&str]) -> TracedServer {
         let trace_file = NamedTempFile::new().expect("create a temporary file");
-        let mut strace = command_from("strace -f -qq -e trace=recvfrom,sendto,read,write -o");
-        strace.arg(trace_file.path()).arg(binary()).args(["server", "0"]);
+        let mut strace = command_from(&format!("strace -f -qq {strace_options} -o"));
+        strace.arg(trace_file.path()).arg(binary()).args(["server", "0"]).args(server_options);
 
         let server = Server::spawn(strace).expect("the server starts");
         TracedServer { server, trace_file }
