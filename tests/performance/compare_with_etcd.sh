@@ -10,6 +10,9 @@
 #
 # VALUE_BYTES is another size for the values of the write_ rows. The keys that are loaded beforehand keep 64 bytes.
 #     VALUE_BYTES=500000 FSYNC_MS=60 ./tests/performance/compare_with_etcd.sh write_50 3
+#
+# BUSY_LOOPS is a number of processes that only compute, and run beside both systems during the rounds.
+#     BUSY_LOOPS=2 ./tests/performance/compare_with_etcd.sh write_1,write_50 3
 set -eu
 round_trip_ms=${ROUND_TRIP_MS:-0} fsync_ms=${FSYNC_MS:-0}
 for delay in "$round_trip_ms" "$fsync_ms"; do
@@ -66,6 +69,8 @@ for row in ${chosen//,/ }; do
 done
 
 here=$(CDPATH='' cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.." && pwd)
+# shellcheck source=tests/performance/busy_loops.sh
+source "$here/tests/performance/busy_loops.sh"
 for tool in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler redis-cli:redis-tools redis-benchmark:redis-tools; do
     command -v "${tool%:*}" >/dev/null || { echo "${tool%:*} is missing (Debian: apt install ${tool#*:})" >&2; exit 1; }
 done
@@ -187,6 +192,8 @@ for port in $kvstore_nodes; do wait_for_kvstore "$port"; done
 for port in $etcd_nodes; do wait_for_etcd "$port"; done
 value_bytes=$small_value_bytes load_kvstore set 50 200 500000 22001 >/dev/null
 "$etcd_load" set 500 10 500000 "$small_value_bytes" "$(leader_of_etcd)" >/dev/null
+
+start_busy_loops
 
 echo '| three nodes of each; requests a second | kvstore | etcd | ratio | p50, ms | load generators |'
 echo '|---|---|---|---|---|---|'

@@ -7,6 +7,7 @@
 #   profile       processor time, system calls and context switches for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
 #   wide          the same as memory with keys that do not exist, with 1 and 500 connections, with values of 1 KiB and 64 KiB
+#   few           SET and GET with 1, 4 and 8 connections, SET also with fsync always, and the 99th percentile with 8
 #   log           SET with a log on the disk, fsync every second and always
 #   recovery      the start with 1,000,000 keys in the log
 #   compaction    latency at 20,000 writes a second, during log compaction
@@ -24,15 +25,18 @@
 # The machine's speed changes from one second to the next. So rounds of requests are short and many, and each has its
 # own ratio: the table has their median, and before it the range of the middle half.
 # Another server that takes Redis's options: REDIS_SERVER=/path/to/valkey-server ./tests/performance/compare_with_redis.sh
+# Beside two processes that only compute: BUSY_LOOPS=2 ./tests/performance/compare_with_redis.sh few
 set -eu
 what=${1:-memory} redis_server=${REDIS_SERVER:-redis-server} benchmark=redis-benchmark
 case $what in
 memory | versions) rounds=${2:-31} ;;
 durable | raft) rounds=${2:-21} ;;
-baseline | limit | wide | log | generators) rounds=${2:-11} ;;
+baseline | limit | wide | few | log | generators) rounds=${2:-11} ;;
 *) rounds=${2:-5} ;;
 esac
 here=$(CDPATH='' cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.." && pwd)
+# shellcheck source=tests/performance/busy_loops.sh
+source "$here/tests/performance/busy_loops.sh"
 work=$(mktemp -d)
 trap 'exec 2>/dev/null; kill -9 $(jobs -p) || true; wait; rm -rf "$work"' EXIT
 need() { command -v "$1" >/dev/null || { echo "$1 is missing (Debian: apt install $2)" >&2; exit 1; }; }
@@ -204,7 +208,13 @@ rss() { awk '/VmRSS/ { print $2 }' "/proc/$1/status"; }
 row() { awk -v t="$1" -v c="$2" -v o="$3" -v r="$4" 'BEGIN { printf "%-36s %-4s %12.'"${5:-0}"'f %12.'"${5:-0}"'f %21.2f\n", t, c, o, r, o / r }'; }
 
 rival=$(basename "$redis_server" -server)
-case $what in versions | durable | raft) rival=other ;; esac
+case $what in
+versions | durable | raft)
+    rival=other
+    choose_other_version
+    ;;
+esac
+start_busy_loops
 printf '%-36s %-4s %12s %12s %21s\n' "" "" kvstore "$rival" ratio
 case $what in
 memory)
@@ -280,6 +290,27 @@ profile)
                 "$(cut -d ' ' -f "$column" "$work/theirs.$pipeline" | median)" 3
         done
     done
+    ;;
+few)
+    start_kvstore ours
+    start_redis theirs --appendonly no
+    load_both 100000
+    for connections in 1 4 8; do
+        compare "memory, connections: $connections" "$ours" "$theirs" set,get "$connections" 1 10000
+    done
+
+    start_kvstore ours_always --data-dir "$work/always" --fsync always
+    start_redis theirs_always --appendonly yes --appendfsync always
+    for connections in 1 4 8; do
+        compare "always, connections: $connections" "$ours_always" "$theirs_always" set "$connections" 1 $((1000 * connections))
+    done
+
+    # The seventh column is the 99th percentile, in milliseconds.
+    measure() {
+        redis-benchmark -p "$1" -t "$2" -c "$3" -P "$4" -n "$5" -d "$value_bytes" -r "$keys" --csv |
+            tr -d '"' | awk -F , 'NR > 1 { print $1 "," $7 * 1000 }'
+    }
+    compare "memory, connections: 8, p99 in us" "$ours" "$theirs" set,get 8 1 20000
     ;;
 log)
     start_kvstore ours --data-dir "$work/everysec"
@@ -368,7 +399,6 @@ rate)
     done
     ;;
 versions)
-    choose_other_version
     start_kvstore_cluster ours
     program=$other start_kvstore_cluster theirs
     load_both_clusters
@@ -376,7 +406,6 @@ versions)
     compare "two live peers, pipeline 1" "$ours" "$theirs" set 50 1 40000
     ;;
 durable)
-    choose_other_version
     start_durable_cluster ours
     program=$other start_durable_cluster theirs
     load_both_clusters
@@ -384,7 +413,6 @@ durable)
     compare "two peers, fsync always, pipeline 1" "$ours" "$theirs" set 50 1 15000
     ;;
 raft)
-    choose_other_version
     start_raft_cluster ours
     program=$other start_raft_cluster theirs
     load_both_clusters
@@ -431,8 +459,9 @@ LAG
     done
     row "lag at 5,000 writes a second, ms" p50 "$(cut -d' ' -f1 "$work/lag.ours")" "$(cut -d' ' -f1 "$work/lag.theirs")" 2
     row "lag at 5,000 writes a second, ms" p99 "$(cut -d' ' -f2 "$work/lag.ours")" "$(cut -d' ' -f2 "$work/lag.theirs")" 2
-    kill -9 "$ours_pid" "$ours_second_pid" "$ours_third_pid" "$theirs_pid" "$theirs_second_pid" "$theirs_third_pid"
-    wait 2>/dev/null
+    servers=("$ours_pid" "$ours_second_pid" "$ours_third_pid" "$theirs_pid" "$theirs_second_pid" "$theirs_third_pid")
+    kill -9 "${servers[@]}"
+    wait "${servers[@]}" 2>/dev/null || true
     start_kvstore ours
     start_redis theirs --appendonly no --repl-diskless-sync-delay 0
     load_both 1000000
@@ -528,7 +557,7 @@ OPEN
     done
     ;;
 *)
-    echo "unknown: $what; one of memory, baseline, generators, profile, footprint, wide, log, recovery, compaction, replication, versions, durable, raft, rate, load, large, connections" >&2
+    echo "unknown: $what; one of memory, baseline, generators, profile, footprint, wide, few, log, recovery, compaction, replication, versions, durable, raft, rate, load, large, connections" >&2
     exit 2
     ;;
 esac
