@@ -31,11 +31,13 @@ const HIDDEN_FAILURE: &str = "has a step that can fail, and a ResultCombiner tha
 const QUEUED_ON_KEYS: &str = "is a server command on keys, but queue_command accepts it. It would \
                               run after its transaction, out of order and not atomically";
 
+const NOT_CHECKED: &str = "rejects all made-up requests, so this test cannot check it. Let \
+                           make_up_requests return a request that it accepts";
+
 #[test]
 fn no_command_has_a_mistake_that_the_compiler_cannot_see() {
     // A set, because several requests of one command can show the same mistake.
     let mut reports = BTreeSet::new();
-    let mut skipped = Vec::new();
 
     for spec in TABLE {
         let mut is_checked = false;
@@ -50,12 +52,11 @@ fn no_command_has_a_mistake_that_the_compiler_cannot_see() {
         }
 
         if !is_checked {
-            skipped.push(spec.name);
+            reports.insert(format!("{} {NOT_CHECKED}.", spec.name));
         }
     }
 
     assert!(reports.is_empty(), "\n{}", Vec::from_iter(reports).join("\n"));
-    assert!(skipped.len() <= TABLE.len() / 2, "most commands were not checked: {skipped:?}");
 }
 
 /// Returns requests such as `MSET 1 2`. Each argument is its own index, so no two are equal, and
