@@ -125,6 +125,35 @@ fn a_recovery_loses_nothing_if_any_read_fails() {
     }
 }
 
+/// Only the frames after a damaged one prove that it was once on disk. If recovery went on without
+/// having read them, it would take the damage for a torn write, and cut all of them off the log.
+#[test]
+fn a_damaged_log_is_not_cut_if_any_read_fails() {
+    let disk = ModelDisk::default();
+    let node = LogUser::start(&disk, Role::Member).unwrap();
+    node.write_frames(1).unwrap();
+    let log = newest_log(&disk);
+    let first_frame_end = disk.contents(&log).len();
+    node.write_frames(2).unwrap();
+
+    let mut files = disk.all_contents();
+    files.get_mut(&log).unwrap()[first_frame_end - 1] ^= 1;
+
+    for read in 0.. {
+        let disk = ModelDisk::with_contents(&files);
+
+        disk.fail_read_once_after(read);
+        let started = LogUser::start(&disk, Role::Member);
+
+        assert!(started.is_err(), "read {read}: the node starts on a damaged log");
+        assert_eq!(disk.contents(&log), files[&log], "read {read}: the log has changed");
+        if disk.has_pending_failure() {
+            assert!(read > 0, "recovery reads nothing");
+            break;
+        }
+    }
+}
+
 /// Recovery copies the last writes from the file `recent` into the log. If it carried on after that
 /// had failed, the next write would empty the only file that has them.
 #[test]
