@@ -36,9 +36,8 @@ const SHARES_NOTHING: Promise = Promise::OfTask("Nodes share nothing but message
 const KEEPS_WORKING: Promise = Promise::OfTask(
     "The other requests must keep working on every node, even while its peers are down or silent.",
 );
-const CATCHES_UP: Promise = Promise::OfTask(
-    "`GET` and `COUNT` may be stale, but without faults they must catch up.",
-);
+const CATCHES_UP: Promise =
+    Promise::OfTask("`GET` and `COUNT` may be stale, but without faults they must catch up.");
 
 const NODES: [NodeNumber; 3] = [1, 2, 3];
 
