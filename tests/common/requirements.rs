@@ -49,6 +49,15 @@ pub fn have_network_namespace() -> bool {
         && have_privilege("create a network namespace", &mut probe)
 }
 
+/// Runs the command that follows it as PID 1, like the first process of a container.
+pub const AS_PID_1: &str = "unshare --map-root-user --pid --fork --kill-child";
+
+/// Returns whether [`AS_PID_1`] works. If not, reports a [`skip`].
+pub fn have_pid_namespace() -> bool {
+    have("unshare", "util-linux")
+        && have_privilege("create a PID namespace", command_from(AS_PID_1).arg("true"))
+}
+
 /// Returns whether `strace` can trace a program that it starts. If not, reports a [`skip`].
 pub fn have_strace() -> bool {
     let mut probe = command_from("strace -o /dev/null true");

@@ -11,7 +11,8 @@ use super::prompt_fixture::{
     wait_for_first_prompt,
 };
 use crate::common::{
-    Terminal, command_from, have, have_proc, require, run, shell_quote, signal, wait_until,
+    AS_PID_1, Terminal, command_from, have, have_pid_namespace, have_proc, require, run,
+    shell_quote, signal, wait_until,
 };
 
 /// A command that never returns, because the server has no peer.
@@ -78,6 +79,62 @@ fn the_terminal_is_restored_however_the_client_ends() {
         let are_markers_off = shown.rfind(PASTE_MARKERS_OFF) > shown.rfind(PASTE_MARKERS_ON);
         assert!(are_markers_off, "{ending:?}: {shown:?}");
     }
+}
+
+/// A shell abandons a loop or a script only if Ctrl-C has killed its command. To the shell, an exit
+/// code of 130 means that the command has dealt with the signal.
+#[test]
+fn the_parent_sees_the_signal_that_ends_the_client() {
+    require!(have("python3", "python3"));
+    let fixture = PromptFixture::new();
+
+    // A shell's `$?` cannot tell the two apart. Python reports signal N as -N.
+    let parent = "import signal, subprocess, sys; \
+                  signal.signal(signal.SIGINT, lambda *_: None); \
+                  print('status', subprocess.call(sys.argv[1:]))";
+    let script = format!("exec python3 -c {} {}", shell_quote(parent), fixture.client_command());
+    let mut terminal = Terminal::start_with_width(&script, COLUMNS);
+    wait_for_first_prompt(&mut terminal);
+
+    terminal.type_line(BLOCKING_COMMAND);
+    wait_until_keys_send_signals(&terminal);
+    terminal.type_keys(CTRL_C);
+
+    terminal.wait_for("status -2\n");
+}
+
+/// The first process of a container has PID 1, which the kernel shields from the default effect of
+/// a signal. So the client has to exit by itself.
+#[test]
+fn ctrl_c_ends_a_client_that_is_pid_1_and_restores_the_terminal() {
+    require!(have_pid_namespace());
+    let fixture = PromptFixture::new();
+    let mut terminal = start_as_pid_1(&fixture.client_command());
+    wait_for_first_prompt(&mut terminal);
+
+    terminal.type_line(BLOCKING_COMMAND);
+    wait_until_keys_send_signals(&terminal);
+    terminal.type_keys(CTRL_C);
+
+    terminal.wait_for("exit code 130\n");
+    let shown = terminal.finish();
+    let settings_before = shown.lines().next();
+    let settings_after = shown.lines().last();
+    assert_eq!(settings_before, settings_after, "{shown:?}");
+}
+
+/// Without a prompt, the client never enters raw mode, and has no terminal to protect.
+#[test]
+fn ctrl_c_ends_a_single_command_of_a_client_that_is_pid_1() {
+    require!(have_pid_namespace());
+    let fixture = PromptFixture::new();
+    let mut observer = fixture.server.connect();
+    let mut terminal = start_as_pid_1(&format!("{} {BLOCKING_COMMAND}", fixture.client_command()));
+
+    wait_until("the client has connected", || observer.info("connected_clients") == "2");
+    terminal.type_keys(CTRL_C);
+
+    terminal.wait_for("exit code 130\n");
 }
 
 #[test]
@@ -225,6 +282,13 @@ impl ShellWithClient {
         let state = run(&mut ps, "").stdout;
         state.trim().is_empty() || state.contains('Z')
     }
+}
+
+/// Runs `command` as PID 1 in a new terminal, and then prints its exit code. The first and the last
+/// line of the output are the terminal's settings.
+fn start_as_pid_1(command: &str) -> Terminal {
+    let script = format!("trap : INT; stty -g; {AS_PID_1} {command}; echo exit code $?; stty -g");
+    Terminal::start_with_width(&script, COLUMNS)
 }
 
 /// Waits until Ctrl-C and Ctrl-Z send signals, as they do while a command runs. At the prompt, the

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, Node, RaftCluster, RawConnection, Server, assert_lacks_message, assert_like,
-    binary, command_from, free_ports, have, have_privilege, kvstore, lines_of, put_all, query,
-    replication_field, replication_number, require, run, signal, spawn, start_in_memory,
+    AS_PID_1, ChildGuard, Node, RaftCluster, RawConnection, Server, assert_lacks_message,
+    assert_like, binary, command_from, free_ports, have_pid_namespace, kvstore, lines_of, put_all,
+    query, replication_field, replication_number, require, run, signal, spawn, start_in_memory,
     start_linked, wait_for_reply, wait_until, wait_until_ready,
 };
 
@@ -219,12 +219,9 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
 /// process has no handler.
 #[test]
 fn sigterm_stops_a_server_that_is_pid_1() {
-    const IN_PID_NAMESPACE: &str = "unshare --map-root-user --pid --fork --kill-child";
+    require!(have_pid_namespace());
 
-    require!(have("unshare", "util-linux"));
-    require!(have_privilege("create a PID namespace", command_from(IN_PID_NAMESPACE).arg("true")));
-
-    let mut command = command_from(IN_PID_NAMESPACE);
+    let mut command = command_from(AS_PID_1);
     command.arg(binary()).args(["server", "0"]);
     let mut unshare = Server::spawn(command).expect("the server starts");
     assert_eq!(unshare.connect().info("process_id"), "1");

@@ -58,6 +58,9 @@ pub fn ignore_sigxfsz() {}
 /// Does nothing, because Windows never stops a process for reading the console.
 pub fn ignore_sigttin() {}
 
+/// Does nothing, because Windows shields no process from Ctrl-C.
+pub fn handle_fatal_signals_if_pid_1() {}
+
 /// Just calls `spawn`, because Windows has no signals that interrupt a thread.
 pub fn without_terminal_signals<T>(spawn: impl FnOnce() -> T) -> T {
     spawn()
