@@ -40,7 +40,8 @@ impl FrameHeader {
 
     /// Returns the length of the whole frame, including this header.
     pub fn frame_len(&self) -> usize {
-        FRAME_HEADER_BYTES + self.records_len
+        // A damaged length can be close to 2³², so the sum may not fit on a 32-bit machine.
+        FRAME_HEADER_BYTES.saturating_add(self.records_len)
     }
 }
 

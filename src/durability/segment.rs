@@ -199,7 +199,7 @@ impl SegmentKind {
 
         let header = bytes.get(..RAFT_HEADER_BYTES)?;
         let is_known_type = RAFT_RECORD_TYPES.contains(&header[0]);
-        let len = RAFT_HEADER_BYTES + u32_at(header, 1) as usize;
+        let len = RAFT_HEADER_BYTES.saturating_add(u32_at(header, 1) as usize);
         (is_known_type && len <= bytes.len()).then_some(len)
     }
 }
