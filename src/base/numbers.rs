@@ -157,6 +157,13 @@ pub(crate) fn saturating_i64(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
+/// Converts an offset or a count that a client or a peer has chosen. On a 32-bit machine, one that
+/// is too large becomes `usize::MAX`, whereas `as usize` would turn 2³² into a plausible 0.
+#[inline]
+pub(crate) fn saturating_usize(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

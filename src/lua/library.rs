@@ -236,7 +236,7 @@ fn substring(string: &[u8], bounds: &[Value]) -> Result<Value> {
     let first = absolute_position(integer_arg(bounds.first())?, len);
     let last = absolute_position(optional_integer_arg(bounds.get(1), -1)?, len);
 
-    let start = (first.max(1) - 1) as usize;
+    let start = (first.clamp(1, len + 1) - 1) as usize;
     let end = last.clamp(0, len) as usize;
     Ok(Value::from(string.get(start..end).unwrap_or_default()))
 }

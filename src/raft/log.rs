@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::entry::Entry;
+use crate::base::numbers::saturating_usize;
 use crate::base::types::{Index, LogPosition, Term};
 
 /// Identifies an entry of the Raft log. Two entries with the same index and term are the same.
@@ -92,7 +93,7 @@ impl RaftLog {
     /// Returns the entry at `index`, if it is in memory.
     pub fn get(&self, index: Index) -> Option<&Arc<Entry>> {
         let offset = index.checked_sub(self.first_index())?;
-        self.entries.get(offset as usize)
+        self.entries.get(saturating_usize(offset))
     }
 
     /// The index that the first entry in memory has, or would have.
@@ -103,7 +104,7 @@ impl RaftLog {
     /// Returns the entries in memory from `index` on, as many as fit into `bytes_max`. The first is
     /// returned even if it does not fit, so that a large entry cannot block the caller forever.
     pub fn entries_from(&self, index: Index, bytes_max: usize) -> Vec<Arc<Entry>> {
-        let offset = index.saturating_sub(self.first_index()) as usize;
+        let offset = saturating_usize(index.saturating_sub(self.first_index()));
         let mut batch = Vec::new();
         let mut bytes = 0;
 
@@ -200,6 +201,16 @@ mod tests {
         assert_eq!(log.last(), EntryId { index: 7, term: 3 });
         let terms = [3, 4, 5, 7, 8].map(|index| log.term_at(index));
         assert_eq!(terms, [None, Some(1), Some(1), Some(3), None]);
+    }
+
+    /// Where `usize` has 32 bits, a cast would turn this index into that of the first entry.
+    #[test]
+    fn an_index_far_beyond_the_log_has_no_entry() {
+        let log = example_log();
+        let index = 5 + (1 << 32);
+
+        assert_eq!(log.term_at(index), None);
+        assert!(log.entries_from(index, 1_000).is_empty());
     }
 
     #[test]

@@ -11,8 +11,8 @@ use kvstore::random::Random;
 use kvstore::store::digest::{key_hash, shard_of};
 
 use crate::common::{
-    MIB, Node, RawConnection, Server, WAIT_TIMEOUT, assert_like, resident_bytes, serve_in_process,
-    start_and_connect,
+    MIB, Node, RawConnection, Server, WAIT_TIMEOUT, assert_like, http, resident_bytes,
+    serve_in_process, start_and_connect,
 };
 
 #[test]
@@ -192,6 +192,28 @@ fn malformed_resp_gets_an_error_and_the_connection_is_closed() {
     }
 
     server.connect().check("PING -> +PONG");
+}
+
+/// Where `usize` has 32 bits, a cast would turn 2³² into 0, and 2³² + 1 into 1. So this test can
+/// catch such a cast only on a 32-bit machine.
+#[test]
+fn a_number_beyond_32_bits_is_not_truncated() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    connection.check(
+        "MSET a hello b hello             -> +OK
+         SETRANGE a 4294967296 X          -> -ERR string exceeds maximum allowed size…
+         GETRANGE a 4294967296 4294967297 -> ''
+         GET a                            -> 'hello'",
+    );
+
+    connection.check("EVAL return(KEYS[1]):sub(4294967297) 1 hello -> ''");
+
+    let page = http::fetch(&server, "GET /keys?count=4294967297").summary();
+    assert!(page.contains(r#""a""#) && page.contains(r#""b""#), "{page}");
+
+    let reply = server.connect().send_and_read_to_end("*4294967297\r\n$4\r\nQUIT\r\n");
+    assert_eq!(reply, "-ERR Protocol error: invalid multibulk length\r\n");
 }
 
 /// A client could otherwise make the server allocate 64 MiB by sending some twenty bytes.
