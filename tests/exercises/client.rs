@@ -5,6 +5,7 @@
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::thread::sleep;
 use std::time::Duration;
 
 use crate::cluster::NodeNumber;
@@ -13,6 +14,10 @@ use crate::transcript::{EventKind, Transcript, to_text};
 
 /// How long a client waits for each reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node gets to read the first part of a line, before the rest follows. The judge cannot
+/// see that read. A node that is slower gets the whole line at once, which fails no correct store.
+const PAUSE_WITHIN_LINE: Duration = Duration::from_millis(300);
 
 /// Stands for the reply to a request that was never sent, and so cannot have taken effect.
 pub const NOT_CONNECTED: &str = "(no connection)";
@@ -62,6 +67,31 @@ impl<'a> Client<'a> {
     /// Sends a request as a line, and returns the reply.
     pub fn request(&mut self, line: &str) -> String {
         self.send_and_record(line, format!("{line}\n").as_bytes(), Protocol::Line)
+    }
+
+    /// Sends one line in two parts with a pause between them, and returns the reply.
+    pub fn request_in_parts(&mut self, start: &str, rest: &str) -> String {
+        if let Ok(connection) = &mut self.connection {
+            // If the connection is broken, the reply to the whole request says so.
+            let _ = connection.get_mut().write_all(start.as_bytes());
+        }
+        sleep(PAUSE_WITHIN_LINE);
+
+        let request = format!("{start}{rest} (sent in two parts: `{start}`, then `{rest}`)");
+        self.send_and_record(&request, format!("{rest}\n").as_bytes(), Protocol::Line)
+    }
+
+    /// Sends two lines in one write, and returns their replies.
+    pub fn request_together(&mut self, first: &str, second: &str) -> [String; 2] {
+        let both_lines = format!("{first}\n{second}\n");
+        let request = format!("{first} (sent together with the next line)");
+        let first_reply = self.send_and_record(&request, both_lines.as_bytes(), Protocol::Line);
+
+        // Nothing is left to send, so this only waits for the second reply.
+        let request = format!("{second} (sent together with the previous line)");
+        let second_reply = self.send_and_record(&request, b"", Protocol::Line);
+
+        [first_reply, second_reply]
     }
 
     /// Sends a request in RESP, and returns the reply as the line protocol would put it.

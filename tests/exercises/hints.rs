@@ -118,13 +118,29 @@ struct Slip {
     report: &'static str,
 }
 
-const SLIPS: [Slip; 3] = [
+const SLIPS: [Slip; 5] = [
     // A reply has no line break.
     Slip {
         correct: r"{reply}\r\n",
         wrong: "{reply}",
         step: 1,
         report: "PUT name Dylan Thomas ─► (unfinished reply: OK)",
+    },
+    // Whatever one read returns counts as a line.
+    Slip {
+        correct: "input.read_line(&mut buffer)?;",
+        wrong: r"buffer += &String::from_utf8_lossy(input.fill_buf()?);
+            input.consume(buffer.len());
+            if !buffer.is_empty() && !buffer.ends_with('\n') { buffer.push('\n'); }",
+        step: 1,
+        report: "Hint: TCP delivers a stream of bytes",
+    },
+    // Each line gets a new buffer, so the bytes that were read after the line are lost.
+    Slip {
+        correct: "input.read_line(&mut buffer)?;",
+        wrong: "BufReader::new(input).read_line(&mut buffer)?;",
+        step: 1,
+        report: "GET city (sent together with the previous line) ─► (no reply in time)",
     },
     // After a restart, a key has a value that no client has written.
     Slip {

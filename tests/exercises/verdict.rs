@@ -14,6 +14,7 @@ pub type Verdict = Result<(), BrokenPromise>;
 pub enum Promise {
     Listens,
     LineProtocol,
+    Framing,
     ConcurrentClients,
     BinarySafety,
     Durability,
@@ -61,6 +62,7 @@ impl Promise {
         match self {
             Promise::Listens => "A node listens",
             Promise::LineProtocol => "Each line",
+            Promise::Framing => "A request ends",
             Promise::ConcurrentClients => "A hundred",
             Promise::BinarySafety => "A value",
             Promise::Durability => "An acknowledged write",
