@@ -81,9 +81,9 @@ fn slow_yields_stop_the_yields_of_raft() {
 /// client wait for a whole time slice.
 fn assert_seldom_yields(traced: &TracedServer) {
     const WRITES: usize = 400;
-    // Whatever the clients do, each pause ends with a few yields, and Raft's timer yields four
-    // times in each of its ten ticks a second.
-    const BACKGROUND_YIELDS_PER_SECOND_MAX: f64 = 60.0;
+    // Whatever the clients do, each pause ends with a few yields, and the channel on which Raft's
+    // timer sleeps yields about 80 times a second.
+    const BACKGROUND_YIELDS_PER_SECOND_MAX: f64 = 100.0;
 
     let mut connection = traced.server.connect();
     wait_until("the node accepts writes", || {
