@@ -2,8 +2,8 @@
 # Sourced by the scripts that compare with Redis and etcd. BUSY_LOOPS=N makes them measure beside N
 # processes that only compute, as a compiler does.
 #
-# The loops are jobs of the calling script. So they share its scheduling group with the servers,
-# without which Linux would keep the two apart.
+# The loops are jobs of the calling script. So they are in the servers' scheduling group, as in one
+# terminal or container. Otherwise Linux would shield the servers from them.
 
 busy_loops=${BUSY_LOOPS:-0}
 if ! [[ $busy_loops =~ ^(0|[1-9][0-9]?)$ ]]; then

@@ -103,8 +103,8 @@ fn large_requests_from_peers_keep_slow_yields_going() {
 /// client wait for a whole time slice.
 fn assert_seldom_yields(traced: &TracedServer) {
     const WRITES: usize = 400;
-    // Whatever the clients do, each pause ends with a few yields, and the channel on which Raft's
-    // timer sleeps yields about 80 times a second.
+    // A few yields follow each pause. And Raft's timer yields about 80 times a second, inside the
+    // channel on which it sleeps.
     const BACKGROUND_YIELDS_PER_SECOND_MAX: f64 = 100.0;
 
     let mut connection = traced.server.connect();
