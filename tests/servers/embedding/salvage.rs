@@ -1,5 +1,5 @@
 //! The command line refuses `--salvage` with `--raft`, but a program that embeds a single node may
-//! set both. Wherever the log is damaged, that program must get its readable keys, and no panic.
+//! set both. Wherever the files are damaged, that program must get its readable keys, and no panic.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use kvstore::{Client, Configuration, Error, Node, NodeServer};
 use tempfile::TempDir;
 
 use super::cluster::wait_until_unlocked;
-use crate::common::{WAIT_TIMEOUT, assert_has, free_port, wait_until};
+use crate::common::{MIB, WAIT_TIMEOUT, assert_has, free_port, wait_until};
 
 /// Each is stored with its own name as the value, and in a frame of its own.
 const KEYS: [&str; 3] = ["first-key", "middle-key", "last-key"];
@@ -46,14 +46,62 @@ fn a_node_with_a_gap_in_its_log_gets_an_error_whose_advice_works() {
     assert_eq!(start_and_list_keys(&configuration), ["first-key", "last-key"]);
 }
 
-/// Lets a new node store [`KEYS`], and flips a bit in one record. Returns the node's configuration.
-fn store_keys_and_damage(directory: &Path, damaged_key: &str) -> Configuration {
+/// The first frame of a snapshot has the members and the position in the log. Without them, the node
+/// would start a new log at entry 1, and its writes would lose to the keys of the later frames.
+#[test]
+fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
+    let directory = TempDir::new().unwrap();
+    let mut configuration = salvage_configuration(directory.path());
+    configuration.replication.advertise = Some("only-member:1".into());
+
+    // These values do not fit into one frame.
+    let server = start(&configuration).unwrap();
+    for key in KEYS {
+        connect(&server).put(key, vec![b'v'; MIB]).unwrap();
+    }
+    server.stop().unwrap();
+
+    // This replaces the log with a snapshot, which begins with the member's address.
+    wait_until_unlocked(directory.path());
+    Node::force_new_cluster(&configuration).unwrap();
+    damage(directory.path(), "only-member");
+
+    let Err(error) = Node::open(configuration.clone()) else {
+        panic!("the node has opened without members")
+    };
+    assert_has(error.to_string(), "call Node::force_new_cluster");
+
+    wait_until_unlocked(directory.path());
+    assert_eq!(Node::check(&configuration).unwrap_err().to_string(), error.to_string());
+
+    wait_until_unlocked(directory.path());
+    Node::force_new_cluster(&configuration).unwrap();
+    let salvaged_keys = start_and_list_keys(&configuration);
+    assert!(!salvaged_keys.is_empty());
+
+    wait_until_unlocked(directory.path());
+    let server = start(&configuration).unwrap();
+    let mut client = connect(&server);
+    for key in salvaged_keys {
+        client.put(key, "new").unwrap();
+        assert!(client.get(key).unwrap() == Some(b"new".to_vec()), "{key} has its old value");
+    }
+    server.stop().unwrap();
+}
+
+fn salvage_configuration(directory: &Path) -> Configuration {
     let mut configuration = Configuration { port: 0, salvage: true, ..Configuration::default() };
     configuration.data_dir = Some(directory.into());
     configuration.fsync = FsyncPolicy::Always;
     configuration.raft.is_on = true;
     configuration.raft.election_timeout = Duration::from_millis(200);
     configuration.raft.request_timeout = WAIT_TIMEOUT;
+    configuration
+}
+
+/// Lets a new node store [`KEYS`], and flips a bit in one record. Returns the node's configuration.
+fn store_keys_and_damage(directory: &Path, damaged_key: &str) -> Configuration {
+    let configuration = salvage_configuration(directory);
 
     let server = start(&configuration).unwrap();
     let mut client = connect(&server);
@@ -63,16 +111,21 @@ fn store_keys_and_damage(directory: &Path, damaged_key: &str) -> Configuration {
     server.stop().unwrap();
     wait_until_unlocked(directory);
 
+    damage(directory, damaged_key);
+    configuration
+}
+
+/// Flips a bit in the first occurrence of `text` in each file.
+fn damage(directory: &Path, text: &str) {
     for file in fs::read_dir(directory).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
-        let mut windows = bytes.windows(damaged_key.len());
-        if let Some(offset) = windows.position(|window| window == damaged_key.as_bytes()) {
+        let mut windows = bytes.windows(text.len());
+        if let Some(offset) = windows.position(|window| window == text.as_bytes()) {
             bytes[offset] ^= 1;
             fs::write(path, bytes).unwrap();
         }
     }
-    configuration
 }
 
 fn start(configuration: &Configuration) -> Result<NodeServer, Error> {
