@@ -11,9 +11,10 @@
 //! | 1. B merges only the deletes of a batch, and refuses a batch that has values too. | [`DiskSpace::accepted_records`] |
 //! | 2. B refuses `PEER STABLE`, which A sends on each new connection. A concludes that B's disk is full. | [`DiskSpace::from_poll_reply`] |
 //! | 3. A's link sends only deletes. | [`DiskSpace::restrict`] |
-//! | 4. The link is not live, so it acknowledges no write. `PEERS` on A shows `refused: full disk`. | [`DiskSpace::refusal`] |
-//! | 5. That refusal does not make A unready. | `majority_refused_reason` in `replicator.rs` |
-//! | 6. Once B answers a poll, the next anti-entropy round sends the values that were left out. | [`DiskSpace::from_poll_reply`] |
+//! | 4. B merges them in memory, but replies with an error, because they are not durable. A sends the next batch anyway. | [`DiskSpace::expects_refusal`] |
+//! | 5. The link is not live, so it acknowledges no write. `PEERS` on A shows `refused: full disk`. | [`DiskSpace::refusal`] |
+//! | 6. That refusal does not make A unready. | `majority_refused_reason` in `replicator.rs` |
+//! | 7. A keeps polling between anti-entropy rounds. Once B answers, a round starts at once, and sends the values that were left out. | `Link::set_peer_disk` |
 //!
 //! Three things follow for other code. After step 2, B answers A's anti-entropy requests without
 //! the usual fsync, so that A can find the deletes that B lacks. B does not count such a round as
@@ -22,13 +23,14 @@
 //!
 //! # Limitations
 //!
-//! B refuses a poll after any disk error, so A takes every such error for a full disk.
+//! B refuses a poll after any disk error, so A takes every such error for a full disk. After
+//! any other error, B merges no deletes either, and A reconnects whenever it has some to send.
 
-use crate::base::error::Error;
+use crate::base::error::{Code, Error};
 use crate::peers::link::batch_size::BatchLimits;
 use crate::peers::link::protocol::SyncState;
 use crate::peers::link::status::FULL_DISK;
-use crate::peers::messages::requests::{PeerReply, peer_error};
+use crate::peers::messages::requests::{PeerReply, PeerRequest, peer_error};
 use crate::store::expiry_update::decode_log;
 
 /// Whether the node at the receiving end of a link has room for values.
@@ -72,6 +74,14 @@ impl DiskSpace {
     /// Returns the limits for a batch to this peer.
     pub(super) fn restrict(self, limits: BatchLimits) -> BatchLimits {
         BatchLimits { only_deletes: self == DiskSpace::Full, ..limits }
+    }
+
+    /// Returns whether the error `reason` only says what the link already knows: the peer has
+    /// merged a batch, but cannot write it to its log.
+    pub(super) fn expects_refusal(self, request: &PeerRequest, reason: &str) -> bool {
+        let is_batch = matches!(request, PeerRequest::Merge(_));
+        let has_commit_failed = reason.starts_with(Code::BecameReadOnly.resp_prefix());
+        self == DiskSpace::Full && is_batch && has_commit_failed
     }
 
     /// Returns the state that a link reports where it would otherwise be live. Even equal stores

@@ -18,7 +18,7 @@ use crate::replication::member_storage::membership_storage;
 use crate::replication::{SavedMembership, SeedsFile, SeedsStorage};
 use crate::store::KeyValueStore;
 
-fn no_space() -> Faults {
+pub(super) fn no_space() -> Faults {
     Faults { free_bytes: Some(0), ..Faults::default() }
 }
 

@@ -13,8 +13,9 @@ use super::sample_data::{
 };
 use crate::common::{
     ChildGuard, MIB, Node, RawConnection, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, disk,
-    encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, require, run,
-    run_client, run_kvstore, wait_until, wait_until_ready,
+    encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, own_keys, put_all,
+    require, run, run_client, run_kvstore, start_linked, wait_for_peers, wait_for_value,
+    wait_until, wait_until_ready,
 };
 
 /// A node that carried on in memory would acknowledge writes that a restart loses. A node that
@@ -85,6 +86,34 @@ fn deletes_free_space_on_a_full_disk() {
     server.connect().set("key0", vec![b'v'; MIB]);
     server.restart();
     server.connect().check(&format!("DBSIZE -> :{KEPT_KEYS}"));
+}
+
+/// An operator deletes keys on node A to make room on B. Each batch fails to reach B's log, which
+/// must neither slow A's link down, nor count as a copy.
+#[test]
+fn deletes_reach_a_peer_with_a_full_disk_and_values_follow_once_it_has_space() {
+    const KEYS: usize = 2_000;
+
+    let Some(tmpfs) = Tmpfs::mount(8) else { return };
+    let [a, b] = start_linked([Node::disk(), Node::disk().on_tmpfs(Some(tmpfs))]);
+    put_all(&a, (0..KEYS).map(|number| format!("key{number} v")));
+    wait_until("B has the keys", || own_keys(&b) == KEYS);
+
+    let tmpfs = b.tmpfs.as_ref().expect("B is on a tmpfs");
+    tmpfs.set_full(true);
+    let mut connection = a.connect();
+    connection.set("large", vec![b'v'; MIB]);
+    wait_for_peers(&a, "full disk");
+    connection.set("held-back", "v");
+
+    for number in 0..KEYS {
+        connection.check(&format!("DEL key{number} -> :1"));
+    }
+    wait_until("B has only the large value", || own_keys(&b) == 1);
+    connection.check("WAIT 1 100 -> :0");
+
+    tmpfs.set_full(false);
+    wait_for_value(&b, "held-back", Some("v"));
 }
 
 /// A small directory has no reserve, so deleting frees no space. An operator who believed that the
