@@ -23,8 +23,9 @@
 //!
 //! # Limitations
 //!
-//! B refuses a poll after any disk error, so A takes every such error for a full disk. After
-//! any other error, B merges no deletes either, and A reconnects whenever it has some to send.
+//! - B refuses a poll after any disk error, so A takes every such error for a full disk. If the
+//!   disk is broken instead, B merges no deletes either, and A reconnects after each batch.
+//! - If B recovers during a round of deletes, the values wait until that round has finished.
 
 use crate::base::error::{Code, Error};
 use crate::peers::link::batch_size::BatchLimits;

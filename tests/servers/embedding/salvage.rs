@@ -46,8 +46,8 @@ fn a_node_with_a_gap_in_its_log_gets_an_error_whose_advice_works() {
     assert_eq!(start_and_list_keys(&configuration), ["first-key", "last-key"]);
 }
 
-/// The first frame of a snapshot has the members and the position in the log. Without them, the node
-/// would start a new log at entry 1, and its writes would lose to the keys of the later frames.
+/// The first frame of a snapshot has the members and the position in the log. Without them, the
+/// node would start a new log at entry 1, and its writes would lose to the keys of later frames.
 #[test]
 fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
     let directory = TempDir::new().unwrap();
