@@ -24,7 +24,7 @@
 //! # Limitations
 //!
 //! - B refuses a poll after any disk error, so A takes every such error for a full disk. If the
-//!   disk is broken instead, B merges no deletes either, and A reconnects after each batch.
+//!   disk is broken instead, B also refuses batches and anti-entropy, so A keeps reconnecting.
 //! - If B recovers during a round of deletes, the values wait until that round has finished.
 
 use crate::base::error::{Code, Error};

@@ -164,6 +164,21 @@ fn deletes_reach_a_full_disk_on_one_connection_but_do_not_count_as_copied() {
     assert_eq!(pair.sender.link_to(PEER).status().replied_offset, end_offset);
 }
 
+/// Any other error may mean that the peer has not merged the batch, or no longer accepts this node.
+#[test]
+fn a_link_to_a_full_disk_still_closes_after_another_error() {
+    let mut pair = Pair::with_full_disk();
+    pair.change_key(None);
+    let Ok(ProtocolStep::Send(requests)) = pair.link.choose_step(pair.now_ms) else {
+        panic!("the link sends nothing");
+    };
+    assert!(matches!(requests[..], [PeerRequest::Merge(_)]), "the link sends no batch");
+
+    let replies = vec![PeerReply::Error("ERR this connection has been replaced".into())];
+
+    assert!(pair.link.handle_replies(pair.now_ms, &requests, replies).is_err());
+}
+
 /// The peer is ready as soon as its disk recovers, and serves old values until it gets a round.
 #[test]
 fn a_recovered_disk_gets_the_missing_values_within_a_second() {

@@ -55,7 +55,7 @@ fn an_idle_connection_costs_no_system_calls() {
 #[test]
 fn slow_yields_stop_socket_polling() {
     require!(have_strace());
-    assert_seldom_yields(&TracedServer::start_with_slow_yields(&[]));
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&[]), 0);
 }
 
 #[test]
@@ -64,17 +64,19 @@ fn slow_yields_stop_the_yields_of_group_commit() {
     let directory = tempdir().unwrap();
     let options = ["--fsync", "always", "--data-dir", directory.path().to_str().unwrap()];
 
-    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options));
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options), 0);
 }
 
 /// A Raft write makes a client's thread, the log writer and the applier wait.
 #[test]
 fn slow_yields_stop_the_yields_of_raft() {
     require!(have_strace());
+    // Raft's timer yields about this often, inside the channel on which it sleeps.
+    const TIMER_YIELDS_PER_SECOND: usize = 80;
     let directory = tempdir().unwrap();
     let options = ["--raft", "--data-dir", directory.path().to_str().unwrap()];
 
-    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options));
+    assert_seldom_yields(&TracedServer::start_with_slow_yields(&options), TIMER_YIELDS_PER_SECOND);
 }
 
 /// A follower's yields are slow while its leader runs on the same machine. If they stopped for that
@@ -94,6 +96,8 @@ fn large_requests_from_peers_keep_slow_yields_going() {
         let mut connection = traced.server.connect();
         connection.send(&request);
         connection.read_line();
+        // An open connection would poll again later, and hide a pause.
+        drop(connection);
 
         wait_until("the server yields", || traced.count_calls("sched_yield") > yields_before);
     }
@@ -101,11 +105,10 @@ fn large_requests_from_peers_keep_slow_yields_going() {
 
 /// Fails if any step of a write still yields. Beside a busy program, each such yield would make the
 /// client wait for a whole time slice.
-fn assert_seldom_yields(traced: &TracedServer) {
+fn assert_seldom_yields(traced: &TracedServer, timer_yields_per_second: usize) {
     const WRITES: usize = 400;
-    // A few yields follow each pause. And Raft's timer yields about 80 times a second, inside the
-    // channel on which it sleeps.
-    const BACKGROUND_YIELDS_PER_SECOND_MAX: f64 = 100.0;
+    // A few yields follow each pause.
+    const RESUMED_YIELDS_PER_SECOND_MAX: usize = 20;
 
     let mut connection = traced.server.connect();
     wait_until("the node accepts writes", || {
@@ -120,8 +123,9 @@ fn assert_seldom_yields(traced: &TracedServer) {
     }
 
     let yields = traced.count_calls("sched_yield") - yields_before;
-    let background_yields = BACKGROUND_YIELDS_PER_SECOND_MAX * started_at.elapsed().as_secs_f64();
-    let allowed = WRITES / 10 + background_yields as usize;
+    let elapsed_ms = started_at.elapsed().as_millis() as usize;
+    let background_rate = RESUMED_YIELDS_PER_SECOND_MAX + timer_yields_per_second;
+    let allowed = WRITES / 10 + background_rate * elapsed_ms / 1_000;
     assert!(yields <= allowed, "{yields} yields for {WRITES} writes, but {allowed} are allowed");
 }
 
