@@ -148,7 +148,7 @@ impl TracedServer {
 
     fn spawn(strace_options: &str, server_options: &[&str]) -> TracedServer {
         let trace_file = NamedTempFile::new().expect("create a temporary file");
-        let mut strace = command_from(&format!("strace -f -qq {strace_options} -o"));
+        let mut strace = command_from(format!("strace -f -qq {strace_options} -o"));
         strace.arg(trace_file.path()).arg(binary()).args(["server", "0"]).args(server_options);
 
         let server = Server::spawn(strace).expect("the server starts");
