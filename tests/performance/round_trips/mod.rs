@@ -7,10 +7,13 @@
 //! cargo test --test servers round_trips:: -- --include-ignored --nocapture
 //! ```
 //!
-//! A single request has an exact cost. How many requests share a commit depends on the scheduler,
-//! so those budgets are generous, but well below one wait for each request. So are those for round
-//! trips between peers: a busy machine adds heartbeats, and makes a link send smaller batches. The
-//! tests in `src/peers/anti_entropy/tests.rs` count the exchanges of a round without either.
+//! A single request has an exact cost. For many writes at a leader, the budget counts round trips
+//! and not commits: the scheduler decides how many writes share an entry, but all entries that are
+//! waiting travel together.
+//!
+//! The budgets for round trips between peers are generous, but well below one for each request. A
+//! busy machine adds heartbeats, and makes a link send smaller batches. The tests in
+//! `src/peers/anti_entropy/tests.rs` count the exchanges of a round without either.
 
 mod cluster;
 mod jobs;
@@ -46,9 +49,9 @@ const BUDGETS: &[Budget] = &[
     Budget(Leader,   Request(WATCH_PRESENT),     &[(Commits, 1), (ReadRounds, 0)]),
     Budget(Leader,   Request(WATCH_MISSING),     &[(Commits, 1), (ReadRounds, 1)]),
     Budget(Leader,   Pipeline(100, "GET k"),     &[(Commits, 0), (ReadRounds, 5)]),
-    Budget(Leader,   Pipeline(100, "INCR n"),    &[(Commits, 25)]),
-    Budget(Leader,   Pipeline(100, SCRIPT),      &[(Commits, 50)]),
-    Budget(Leader,   Contend(100, SCRIPT),       &[(Commits, 50)]),
+    Budget(Leader,   Pipeline(100, "INCR n"),    &[(PeerRoundTrips, 25)]),
+    Budget(Leader,   Pipeline(100, SCRIPT),      &[(PeerRoundTrips, 50)]),
+    Budget(Leader,   Contend(100, SCRIPT),       &[(PeerRoundTrips, 50)]),
     Budget(Leader,   Expire(3_000),              &[(Commits, 10)]),
 
     Budget(Follower, Request("SET k v"),         &[(Forwards, 1), (Commits, 1), (ReadRounds, 0)]),
