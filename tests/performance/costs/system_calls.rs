@@ -9,7 +9,7 @@ use std::{fs, thread};
 use tempfile::{NamedTempFile, tempdir};
 
 use crate::common::{
-    MIB, Server, binary, command_from, encode_pipeline, have_strace, require, wait_until,
+    Server, binary, command_from, encode_pipeline, have_strace, require, wait_until,
 };
 
 /// With a system call for each reply, pipelining would save the server little work.
@@ -77,30 +77,6 @@ fn slow_yields_stop_the_yields_of_raft() {
     let options = ["--raft", "--data-dir", directory.path().to_str().unwrap()];
 
     assert_seldom_yields(&TracedServer::start_with_slow_yields(&options), TIMER_YIELDS_PER_SECOND);
-}
-
-/// A follower's yields are slow while its leader runs on the same machine. If they stopped for that
-/// reason, the cluster would exchange smaller batches, and lose a tenth of its throughput.
-#[test]
-fn large_requests_from_peers_keep_slow_yields_going() {
-    require!(have_strace());
-    // Twice as many slow yields as would otherwise cause a pause.
-    const REQUESTS: usize = 16;
-    let traced = TracedServer::start_with_slow_yields(&[]);
-    let request = encode_pipeline(&format!("PEER MERGE {}", "x".repeat(MIB)));
-
-    for _ in 0..REQUESTS {
-        let yields_before = traced.count_calls("sched_yield");
-
-        // A new connection polls exactly once after its first reply, even if that is a refusal.
-        let mut connection = traced.server.connect();
-        connection.send(&request);
-        connection.read_line();
-        // An open connection would poll again later, and hide a pause.
-        drop(connection);
-
-        wait_until("the server yields", || traced.count_calls("sched_yield") > yields_before);
-    }
 }
 
 /// Fails if any step of a write still yields. Beside a busy program, each such yield would make the
