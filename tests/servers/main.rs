@@ -14,6 +14,7 @@ mod commands;
 mod consensus;
 mod durability;
 mod embedding;
+mod exercises;
 mod faults;
 mod interop;
 mod manual;
@@ -25,8 +26,6 @@ mod web;
 
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../exercises/mod.rs"]
-mod exercises;
 #[path = "../linearizability/mod.rs"]
 mod linearizability;
 #[path = "../linearizability/tests.rs"]

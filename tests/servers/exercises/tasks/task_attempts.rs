@@ -1,6 +1,6 @@
 //! The check of each task rejects wrong attempts for the right reason, and accepts other designs.
 //!
-//! An attempt is a patch for a task's starting point, in `tests/exercises/task_attempts/CHAPTER/`.
+//! An attempt is a patch for a task's starting point, in its chapter's subfolder of [`FOLDER`].
 //! Its name begins with `right-` or `wrong-`, and the text above its diff says what it does. A
 //! wrong one also has a line `Expect: WORDS`, with words that the report must contain.
 //!
@@ -13,7 +13,7 @@ use super::{Learner, TASKS};
 use crate::common::sources::{find_files_on_disk, read, relative_path};
 use crate::common::{in_threads, require, run};
 
-const FOLDER: &str = "tests/exercises/task_attempts/";
+const FOLDER: &str = "tests/servers/exercises/task_attempts/";
 
 #[test]
 #[ignore = "compiles and checks a store for each attempt"]

@@ -31,7 +31,7 @@ pub const CHAPTERS: [&str; 4] = [
 const STEPS: [usize; CHAPTERS.len()] = [1, 2, 3, 4];
 const LAST_STEP: usize = STEPS.len();
 const PATCHES_DIR: &str = "src/book/patches/practical";
-const MISTAKES_DIR: &str = "tests/exercises/practical";
+const MISTAKES_DIR: &str = "tests/servers/exercises/practical";
 
 /// A reader's copies of `third.rs` and `simulation.rs`, in the compiler's directory.
 struct Copies {

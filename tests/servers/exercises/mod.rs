@@ -17,7 +17,7 @@
 //! These tests apply the lessons' patches through `patches.rs`.
 //!
 //! The *judge* is the program that checks a learner's solution to the exercises. It starts at
-//! `judge.rs`, and consists of the modules that it declares.
+//! `tests/exercises/judge.rs`.
 
 mod attempts;
 mod hints;
@@ -59,7 +59,7 @@ const NO_CATCH_UP: Expected = Expected::Fail("has missed");
 const NO_DBSIZE: Expected = Expected::Fail("DBSIZE replies");
 const NOT_SHARDED: Expected = Expected::Fail("No node stores more");
 
-const REFUSALS_PATCH: &str = "tests/exercises/followers-refuse-incr.patch";
+const REFUSALS_PATCH: &str = "tests/servers/exercises/followers-refuse-incr.patch";
 
 #[derive(Clone, Copy, Debug)]
 enum Store {

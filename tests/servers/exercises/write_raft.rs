@@ -260,7 +260,7 @@ fn each_stage_needs_only_its_own_gaps_and_earlier_ones() {
 #[test]
 #[ignore = "compiles four simulations"]
 fn a_correct_raft_with_other_choices_passes_every_stage() {
-    let patch = "tests/exercises/another-raft.patch";
+    let patch = "tests/servers/exercises/another-raft.patch";
     require!(can_patch("third.rs", &[patch]));
     let learner = Learner::solve(&patch_third_store(patch));
 
@@ -277,7 +277,7 @@ fn an_eager_follower_and_a_lazy_leader_pass_the_stages_with_a_log() {
     let compiler = Compiler::with_opt_level(1);
 
     for variant in ["eager-follower", "lazy-leader"] {
-        let patch = format!("tests/exercises/{variant}.patch");
+        let patch = format!("tests/servers/exercises/{variant}.patch");
         require!(can_patch("third.rs", &[&patch]));
         let store = patch_third_store(&patch);
         let mut simulation = Command::new(compiler.compile_simulation(&store));
