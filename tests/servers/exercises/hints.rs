@@ -178,3 +178,46 @@ fn the_report_shows_a_beginners_slip() {
     command.args(["python3", "-c", "import os; print('my debug line'); os._exit(1)"]);
     run(command.env_remove("PYTHONUNBUFFERED"), "").expect(1, "…my debug line…", "");
 }
+
+/// A store for step 1 that follows the hint on framing. `READER` stands for the hint's code.
+const PYTHON_STORE: &str = r#"
+import sys, threading
+from socket import create_server
+
+values = {}
+
+def execute(command, key=None, value=None):
+    if command == b"GET":
+        return values.get(key, b"NOT_FOUND")
+    if command == b"PUT" and value is not None:
+        values[key] = value
+    elif command == b"DELETE":
+        values.pop(key, None)
+    else:
+        return b"ERROR"
+    return b"OK"
+
+def serve(socket):
+    for line in READER:
+        words = line.rstrip(b"\r\n").split(b" ", 2)
+        socket.sendall(execute(*words) + b"\n")
+
+listener = create_server(("127.0.0.1", int(sys.argv[1])))
+while True:
+    connection, _ = listener.accept()
+    threading.Thread(target=serve, args=[connection]).start()
+"#;
+
+/// A learner who follows a hint, and then gets the same hint again, has no way forward.
+#[test]
+#[ignore = "compiles the judge"]
+fn a_python_store_that_follows_the_hint_on_framing_passes() {
+    require!(have("python3", "python3"));
+    let page = read_book_file("branches/exercises.md");
+    let reader = page.split('`').find(|code| code.starts_with("socket.makefile")).unwrap();
+    let store = PYTHON_STORE.replace("READER", reader);
+
+    let compiler = Compiler::with_opt_level(0);
+    let judge = Judge::compile(&compiler);
+    judge.assert_verdict(&["python3".into(), "-c".into(), store], 1, Expected::Pass);
+}
