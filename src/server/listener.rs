@@ -5,7 +5,7 @@
 //! *companion address*.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use log::warn;
@@ -13,6 +13,7 @@ use log::warn;
 use crate::base::addresses::socket_address;
 use crate::base::error::{Error, Result};
 use crate::base::locks::poll;
+use crate::base::sockets;
 use crate::config::Configuration;
 
 /// How long `bind` is retried while the port is in use. After `kill -9` and an immediate restart,
@@ -68,7 +69,7 @@ pub(super) fn wake_accept_loop(mut address: SocketAddr) {
     }
 
     // If this fails, the loop has already ended, or the next connection wakes it.
-    let _ = TcpStream::connect_timeout(&address, WAKE_TIMEOUT);
+    let _ = sockets::connect(&address, WAKE_TIMEOUT);
 }
 
 fn bind_with_retry(address: SocketAddr) -> io::Result<TcpListener> {
