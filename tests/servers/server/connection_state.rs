@@ -94,6 +94,31 @@ fn a_client_that_wants_no_replies_gets_none() {
     connection.check("CONFIG GET databases -> ['databases', '16']");
 }
 
+/// A deployment script may repeat a setting as it is written on the server's command line.
+#[test]
+fn config_set_accepts_the_current_size_in_any_unit() {
+    let (_server, mut connection) =
+        start_and_connect(&["--max-memory=48mb", "--idle-timeout=1024"]);
+
+    connection.check(
+        "CONFIG SET maxmemory 50331648                      -> +OK
+         CONFIG SET maxmemory 48mb                          -> +OK
+         CONFIG SET MAXMEMORY 49152KiB                      -> +OK
+         CONFIG SET maxmemory 48M proto-max-bulk-len 64mb   -> +OK
+         CONFIG SET maxmemory 48                            -> -ERR CONFIG SET failed…
+         CONFIG SET maxmemory 48gb                          -> -ERR CONFIG SET failed…
+         CONFIG SET maxmemory plenty                        -> -ERR CONFIG SET failed…
+         CONFIG SET maxmemory 48mb proto-max-bulk-len 512mb -> -ERR CONFIG SET failed…",
+    );
+
+    // Other settings are not sizes.
+    connection.check(
+        "CONFIG SET timeout 1024   -> +OK
+         CONFIG SET timeout 1k     -> -ERR CONFIG SET failed…
+         CONFIG SET appendonly yes -> -ERR CONFIG SET failed…",
+    );
+}
+
 /// The library fred connects this way: it sends `HELLO 3` as a line, and then RESP arrays.
 #[test]
 fn an_inline_hello_switches_the_connection_to_resp() {
