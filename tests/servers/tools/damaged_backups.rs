@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::datasets::restore;
 use super::unexpected_replies::{CLOSE, encode_bulk, start_mock, start_mock_with};
 use crate::common::{
-    Output, Server, assert_has, encode_pipeline, export, kvstore, start_and_connect, temp_file_with,
+    MIB, Output, Server, assert_has, encode_pipeline, export, kvstore, start_and_connect,
+    temp_file_with,
 };
 
 /// What `84c0885` exported from a node that had the data of [`SET_SAMPLE_DATA`].
@@ -152,6 +153,24 @@ fn a_fault_of_the_backup_does_not_hide_a_failure_of_its_last_batch() {
 
     let output = restore_file(start_evicting_mock(), "--salvage", &incomplete);
     output.expect(1, "", "…evicted 1 key…Keys that were already restored remain…");
+}
+
+/// The last keys of a truncated backup are sent after the truncation was found. A large one fills
+/// a batch by itself, so it is sent, and can fail, earlier than a small one.
+#[test]
+fn a_failed_salvage_mentions_the_truncation_whatever_the_size_of_the_last_key() {
+    let (server, mut connection) = start_and_connect(&[]);
+
+    for value_bytes in [100, 2 * MIB] {
+        let value = "x".repeat(value_bytes);
+        connection.set("file", &value);
+        let backup = export(&server, "").success();
+        let value_end = backup.find(&value).unwrap() + value_bytes + "\r\n".len();
+
+        let output = restore_file(start_mock(&[("SET", CLOSE)]), "--salvage", &backup[..value_end]);
+
+        output.expect(1, "", "…the backup is truncated…The restore has also failed…connection…");
+    }
 }
 
 /// Starts a mock of a full Redis, which evicts a key for each `SET`.
