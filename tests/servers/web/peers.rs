@@ -2,6 +2,7 @@
 //! heals the link to a peer. `/nodes/<id>/…` forwards a request to a peer, and gives the client no
 //! right that it would not have there.
 
+use kvstore::config::KEY_BYTES_MAX;
 use serde_json::Value;
 
 use super::requests::{CREDENTIALS, etag_of};
@@ -82,6 +83,40 @@ fn a_forwarded_read_reports_the_remaining_ttl() {
 }
 
 /// Writes the key `a/b` through the proxy, and reads it back.
+/// A control character takes the most room in a page, because JSON and the path both escape it.
+#[test]
+fn every_page_of_long_binary_keys_passes_through_the_proxy() {
+    const TOTAL_BYTES: usize = 640 * 1024;
+
+    for key_bytes in [1_024, KEY_BYTES_MAX] {
+        let pair = ProxyPair::start();
+        let mut connection = pair.member.connect();
+        connection.check("AUTH secret -> +OK");
+
+        let key_count = TOTAL_BYTES / key_bytes;
+        for number in 0..key_count {
+            let mut key = number.to_string().into_bytes();
+            key.resize(key_bytes, 0x01);
+            connection.set(key, "v");
+        }
+
+        let mut listed_count = 0;
+        let mut cursor = 0;
+        loop {
+            let response = pair.forward(&format!("GET /keys?count=1000&cursor={cursor}"));
+            assert_eq!(response.status, 200, "{}", response.text());
+
+            let page = response.json();
+            listed_count += page["paths"].as_array().unwrap().len();
+            cursor = page["cursor"].as_u64().unwrap();
+            if cursor == 0 {
+                break;
+            }
+        }
+        assert_eq!(listed_count, key_count);
+    }
+}
+
 fn check_forwarded_value(pair: &ProxyPair) {
     let put = pair.forward("PUT /keys/a%2Fb?ttl=60 over there");
     assert_eq!(put.status, 204);
