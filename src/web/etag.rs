@@ -46,11 +46,11 @@ pub(super) fn etag_header(version: Option<Version>, cluster_id: Option<ClusterId
     }
 }
 
-/// Parses an entity tag. Returns `None` if it is malformed or belongs to another cluster.
+/// Returns the number and the cluster id in an entity tag, or `None` if the tag is malformed.
 ///
 /// A proxy that compresses a response changes its tag to `W/"TAG"` or `"TAG-gzip"`. The client
 /// still has the same version, so both forms are accepted.
-fn parse_etag(tag: &[u8], cluster_id: Option<ClusterId>) -> Option<EntityTag> {
+fn split_etag(tag: &[u8]) -> Option<(u128, Option<ClusterId>)> {
     let tag = std::str::from_utf8(tag).ok()?.trim();
     let quoted = tag.strip_prefix("W/").unwrap_or(tag);
     let unquoted = quoted.strip_prefix('"')?.strip_suffix('"')?;
@@ -58,11 +58,17 @@ fn parse_etag(tag: &[u8], cluster_id: Option<ClusterId>) -> Option<EntityTag> {
 
     let mut parts = without_suffix.splitn(2, '.');
     let number = u128::from_str_radix(parts.next()?, 16).ok()?;
+    let cluster_id = parts.next().and_then(|id| ClusterId::from_str_radix(id, 16).ok());
+    Some((number, cluster_id))
+}
+
+/// Parses an entity tag. Returns `None` if it is malformed or belongs to another cluster.
+fn parse_etag(tag: &[u8], cluster_id: Option<ClusterId>) -> Option<EntityTag> {
+    let (number, tag_cluster_id) = split_etag(tag)?;
     if number == 0 {
         return Some(EntityTag { version: None });
     }
 
-    let tag_cluster_id = parts.next().and_then(|id| ClusterId::from_str_radix(id, 16).ok());
     if tag_cluster_id != cluster_id {
         return None;
     }
@@ -97,6 +103,32 @@ pub(super) fn check_preconditions(
         return Some(if is_read(request) { "304" } else { "412" });
     }
     None
+}
+
+/// Returns why the conditions of a write have failed.
+///
+/// A client that is told of another write reads the key again, and retries. If its `If-Match` has a
+/// form that never matches, it would retry forever, so it is told about the form instead.
+pub(super) fn explain_failed_write(request: &HttpRequest) -> &'static str {
+    const CONFLICT: &str = "another write may have come first, even your own earlier attempt";
+    const WEAK_TAG: &str = "the ETag in If-Match begins with W/, so it never matches; if a proxy \
+                            has added that, turn off its compression";
+    const MALFORMED_TAG: &str =
+        "If-Match has no valid ETag; send the ETag exactly as you received it, with its quotes";
+
+    if request.header("if-match").is_none() {
+        return CONFLICT;
+    }
+
+    let mut reason = MALFORMED_TAG;
+    for tag in request.header_values("if-match") {
+        if tag.starts_with(b"W/") {
+            reason = WEAK_TAG;
+        } else if tag == b"*" || split_etag(tag).is_some() {
+            return CONFLICT;
+        }
+    }
+    reason
 }
 
 fn tag_matches(

@@ -5,8 +5,8 @@
 use super::counter::check_no_increment_is_lost;
 use super::requests::{NO_VALUE_ETAG, etag_of, fetch_etag, long_poll, put};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, http, in_threads, replication_field,
-    wait_for_peer_state,
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_has, assert_like, http, in_threads,
+    replication_field, wait_for_peer_state,
 };
 
 #[test]
@@ -92,6 +92,41 @@ fn if_match_accepts_an_etag_with_a_suffix_but_not_a_weak_one() {
 
     check_write(&server, "PUT", &[&format!("If-Match: W/{etag}")], 412);
     check_write(&server, "PUT", &[&format!("If-Match: {with_suffix}")], 204);
+}
+
+/// A client that is told of another write starts over from the read, which cures none of these.
+#[test]
+fn an_if_match_that_can_never_hold_is_not_blamed_on_another_write() {
+    const QUOTES: &str = "with its quotes";
+    const WEAK: &str = "begins with W/";
+    const CONFLICT: &str = "another write";
+
+    let server = Server::start(&[]);
+    let outdated = check_write(&server, "PUT", &[], 204);
+    let etag = check_write(&server, "PUT", &[], 204);
+    let bare = etag.trim_matches('"');
+
+    for (condition, reason) in [
+        (format!("If-Match: {bare}"), QUOTES),
+        (format!("If-Match: '{bare}'"), QUOTES),
+        (format!("If-Match: \"{bare}"), QUOTES),
+        (format!("If-Match: \"{etag}\""), QUOTES),
+        ("If-Match:".to_string(), QUOTES),
+        (format!("If-Match: W/{etag}"), WEAK),
+        (format!("If-Match: {outdated}"), CONFLICT),
+        (format!("If-Match: {bare}, W/{etag}, {outdated}"), CONFLICT),
+        ("If-None-Match: *".to_string(), CONFLICT),
+    ] {
+        for method in ["PUT", "DELETE"] {
+            let response = http::request_once(&server, method, "/keys/k", &[&condition], b"");
+
+            assert_like(response.summary(), format!("412 …{reason}…(not stored)…"));
+            assert_eq!(fetch_etag(&server), etag, "{condition}");
+        }
+    }
+
+    // `*` has no quotes, and fails only if the key has no value.
+    http::check(server.port, &format!("PUT /keys/none v | If-Match: * -> 412 …{CONFLICT}…"));
 }
 
 /// RFC 9110, section 13.2.2, puts `If-Match` before `If-None-Match`, for every method.
