@@ -1,6 +1,7 @@
 //! A graceful stop loses no acknowledged write. The node refuses new writes, sends the earlier ones
 //! to its peers and its disk, and only then exits.
 
+use std::fs;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,11 +11,12 @@ use kvstore::command::operation::Operation;
 use kvstore::node::ConnectionState;
 use tempfile::TempDir;
 
+use crate::common::unused_user::UnusedUser;
 use crate::common::{
-    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, assert_lacks_message,
-    assert_like, assert_ok, assert_within, encode_pipeline, format_reply, http, own_keys, query,
-    replicate, run_client, start_in_memory, start_in_process, under_load, wait_for_reply,
-    wait_for_value, wait_until, wait_until_lost,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, assert_has,
+    assert_lacks_message, assert_like, assert_ok, assert_within, encode_pipeline, format_reply,
+    have_proc, http, own_keys, query, replicate, require, run_client, start_in_memory,
+    start_in_process, under_load, wait_for_reply, wait_for_value, wait_until, wait_until_lost,
 };
 
 #[test]
@@ -31,6 +33,37 @@ fn a_graceful_stop_after_a_pipeline_replies_to_it_and_replicates_it() {
     assert!(replies == b"OK\n".repeat(KEY_COUNT), "each PUT has a reply, and SHUTDOWN has none");
     assert_eq!(node.take().exit_code(), Some(0));
     wait_for_reply(&peer, "DBSIZE", KEY_COUNT);
+}
+
+/// A member is a member even while the node cannot start the thread that would send it the writes.
+#[test]
+fn a_stop_warns_of_the_writes_that_a_member_without_a_link_lacks() {
+    require!(have_proc("threads"));
+    let Some(user) = UnusedUser::create() else { return };
+    let mut server = Server::spawn(user.command("./kvstore server 0")).expect("the server starts");
+    let mut connection = server.connect();
+    connection.check("PING -> +PONG");
+
+    // Leave one thread for the peer's connection, and none for the link to that peer. A thread of
+    // the start may still be ending, and its place would go to the link.
+    let threads = format!("/proc/{}/task", server.pid());
+    wait_until("the thread that printed the port has ended", || {
+        let mut tasks = fs::read_dir(&threads).unwrap().flatten();
+        tasks.all(|task| fs::read(task.path().join("comm")).is_ok_and(|name| name != b"stdout\n"))
+    });
+    user.limit_threads(&server, fs::read_dir(&threads).unwrap().count() + 1);
+    let peer = Server::start(&["--peer", &server.address()]);
+    server.wait_for_log("cannot start a link");
+    connection.set("name", "Ada");
+
+    // The threads that end during the stop must not make room either.
+    user.limit_threads(&server, 1);
+    connection.send("*1\r\n$8\r\nSHUTDOWN\r\n");
+
+    assert_eq!(server.exit_code(), Some(0));
+    server.wait_for_log("stopped by SHUTDOWN");
+    assert_has(server.log(), "stopping with 1 write that no peer is known to have");
+    assert_like(server.log(), format!("…may be missing them: …:{}\n…", peer.port));
 }
 
 #[test]
