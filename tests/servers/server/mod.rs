@@ -22,6 +22,7 @@
 //! - `SIGTERM` and `SIGINT` start a graceful stop: `signals.rs`.
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
 //! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
+//! - No order of starting, writing and Ctrl-C on the script's ports surprises: `random_stops.rs`.
 //!
 //! What the program prints:
 //!
@@ -47,6 +48,7 @@ mod local_cluster;
 mod messages;
 mod parsers;
 mod protected;
+mod random_stops;
 mod reply_guarantees;
 mod signals;
 mod starting;
