@@ -44,6 +44,25 @@ fn each_database_lists_counts_and_flushes_its_own_keys() {
     );
 }
 
+#[test]
+fn a_small_database_is_scanned_in_one_call_beside_a_large_one() {
+    const LARGE_KEY_COUNT: usize = 5_000;
+
+    for (small, large) in [(0, 1), (1, 0), (2, 15)] {
+        let server = Server::start(&[]);
+        let mut connection = server.connect();
+        let pairs: String = (0..LARGE_KEY_COUNT).map(|number| format!(" key{number} v")).collect();
+        connection.check(&format!("SELECT {large}; MSET{pairs} -> +OK; +OK"));
+
+        connection.check(&format!(
+            "SELECT {small}; SCAN 0 -> +OK; ['0', []]
+             MSET a 1 b 2 c 3       -> +OK
+             SCAN 0                 -> ['0', ['…', '…', '…']]
+             SCAN 0 MATCH b         -> ['0', ['b']]"
+        ));
+    }
+}
+
 /// While another database has keys, `FLUSHDB` lists and deletes about 10,000 keys at a time.
 #[test]
 fn flushdb_deletes_more_keys_than_fit_into_one_step() {
