@@ -11,6 +11,7 @@
 //! - `EXEC` aborts if a watched key has changed, and otherwise commits: `watch.rs`.
 //! - A script is atomic, and returns the same result as in Redis: `scripts.rs`.
 //! - A script that is unsupported or never ends fails with an error: `script_limits.rs`.
+//! - The error of a script names its line: `script_errors.rs`.
 //!
 //! `random_scripts.rs` generates Lua programs for `scripts.rs`.
 
@@ -22,6 +23,7 @@ mod random_scripts;
 mod read_modify_write;
 mod refusal_warnings;
 mod rename;
+mod script_errors;
 mod script_limits;
 mod scripts;
 mod transactions;
