@@ -21,6 +21,7 @@
 //! - A client that ends or is stopped leaves the terminal as it found it: `job_control.rs`.
 //! - `run_server.sh` and `run_client.sh` build the binary if necessary, and work from anywhere:
 //!   `run_scripts.rs`.
+//! - They notice an edit that was undone, and build no unchanged source: `rebuilds.rs`.
 //!
 //! `clients.rs`, `mocks.rs` and `prompt_fixture.rs` have the helpers that these files share.
 
@@ -36,6 +37,7 @@ mod piped_input;
 mod prompt;
 mod prompt_fixture;
 mod random_sessions;
+mod rebuilds;
 mod refusals;
 mod run_scripts;
 mod shell;

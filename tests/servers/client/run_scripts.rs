@@ -213,7 +213,7 @@ fn help_command(scripts: &Path) -> Command {
 }
 
 /// Runs `command` with a `PATH` on which `cargo` is a shell script with this body.
-fn run_with_fake_cargo(command: &mut Command, body: &str) -> Output {
+pub(super) fn run_with_fake_cargo(command: &mut Command, body: &str) -> Output {
     let folder = tempfile::tempdir().unwrap();
     write_with_mode(&folder.path().join("cargo"), &format!("#!/bin/sh\n{body}\n"), 0o755);
 

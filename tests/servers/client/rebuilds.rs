@@ -1,0 +1,124 @@
+//! The scripts run the program that the sources describe, however a file got its contents, and do
+//! not compile while the sources are unchanged.
+//!
+//! What Cargo considers up to date is a part of this, so the tests build a program of one line with
+//! the real Cargo.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::run_scripts::run_with_fake_cargo;
+use crate::common::{Output, repository, run, shell_quote, wait_until};
+
+/// Keeps the original in `backup`, with an old modification time, and then edits the program.
+const EDIT: &str = r#"
+    mkdir backup
+    echo '"original"' >backup/text.rs
+    touch -t 200001010000 backup/text.rs
+    mkdir src/words
+    echo '"edited"' >src/words/text.rs"#;
+
+const MOVE_BACK: &str = "mv backup/text.rs src/words/text.rs";
+
+#[test]
+fn an_edit_that_is_undone_by_moving_a_file_is_compiled() {
+    check_undo(MOVE_BACK);
+}
+
+/// This changes the modification time of no directory either.
+#[test]
+fn an_edit_that_is_undone_by_copying_a_file_with_its_time_is_compiled() {
+    check_undo("cp -p backup/text.rs src/words/text.rs");
+}
+
+/// This does not even give the file a new change time.
+#[test]
+fn an_edit_that_is_undone_by_moving_a_directory_is_compiled() {
+    check_undo("rm -r src/words && mv backup src/words");
+}
+
+fn check_undo(undo: &str) {
+    let checkout = Checkout::build_edited();
+
+    checkout.run_shell(undo);
+
+    checkout.start().expect(0, "original", "Compiling kvstore again…");
+    checkout.start().expect(0, "original", "");
+}
+
+#[test]
+fn an_edit_that_is_undone_during_a_build_is_compiled_at_the_next_start() {
+    let checkout = Checkout::build_edited();
+    checkout.run_shell("touch src/main.rs");
+    let cargo = format!("{} \"$@\" && {MOVE_BACK}", shell_quote(env!("CARGO")));
+    run_with_fake_cargo(&mut checkout.command(), &cargo).expect(0, "edited", "Compiling…");
+
+    checkout.start().expect(0, "original", "Compiling kvstore again…");
+}
+
+/// The sources are the same as at the script's last build, but the binary is not.
+#[test]
+fn an_edit_that_only_cargo_has_seen_can_be_undone() {
+    let checkout = Checkout::build_edited();
+    checkout.run_shell(
+        r#"mv src/words/text.rs backup/text.rs
+           echo '"experiment"' >src/words/text.rs
+           cargo build --release --target-dir target"#,
+    );
+
+    checkout.run_shell(MOVE_BACK);
+
+    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+}
+
+#[test]
+fn a_new_change_time_alone_causes_no_build() {
+    let checkout = Checkout::build_edited();
+
+    checkout.run_shell("chmod -R go-r src Cargo.toml && ln src/main.rs backup/main.rs");
+
+    checkout.start().expect(0, "edited", "");
+}
+
+/// The real scripts around a program that prints the text in `src/words/text.rs`.
+struct Checkout {
+    root: TempDir,
+}
+
+impl Checkout {
+    /// Creates a checkout after [`EDIT`], and builds it.
+    fn build_edited() -> Checkout {
+        let checkout = Checkout { root: tempfile::tempdir().unwrap() };
+        let root = checkout.root.path();
+
+        fs::create_dir_all(root.join("src/cli")).unwrap();
+        for name in ["run_client.sh", "src/cli/compile.sh"] {
+            fs::copy(repository().join(name), root.join(name)).unwrap();
+        }
+        let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
+        let program = r#"fn main() { print!("{}", include!("words/text.rs")); }"#;
+        fs::write(root.join("Cargo.toml"), manifest).unwrap();
+        fs::write(root.join("src/main.rs"), program).unwrap();
+        checkout.run_shell(EDIT);
+
+        // A file from the second in which a build began counts as edited during that build.
+        wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
+        checkout
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new("sh");
+        command.arg("run_client.sh").current_dir(&self.root);
+        command
+    }
+
+    fn start(&self) -> Output {
+        run(&mut self.command(), "")
+    }
+
+    fn run_shell(&self, script: &str) {
+        run(Command::new("sh").args(["-ec", script]).current_dir(&self.root), "").success();
+    }
+}
