@@ -178,7 +178,8 @@ fn an_isolated_in_memory_node_warns_that_its_writes_may_lose_conflicts() {
 
     // A node that reaches a peer learns the latest timestamp in the handshake.
     let connected = Node::memory().peer(isolated.port).start();
-    connected.wait_for_log("1 of 1 peers known");
+    assert_ok(&connected, "SHUTDOWN");
+    connected.wait_for_log("stopped by SHUTDOWN");
 
     for log in [durable.log(), connected.log()] {
         assert!(!log.contains(WARNING), "{log}");
