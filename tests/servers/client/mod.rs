@@ -18,6 +18,7 @@
 //!   changed. A bulk load takes few round trips: `piped_input.rs`.
 //! - A slow pipe is waited for, even if it is non-blocking: `non_blocking_pipes.rs`.
 //! - The prompt sends exactly the line that was edited or pasted: `prompt.rs`.
+//! - At the prompt, `PEERS` says who leads: `leader.rs`.
 //! - A client that ends or is stopped leaves the terminal as it found it: `job_control.rs`.
 //! - `run_server.sh` and `run_client.sh` build the binary if necessary, and work from anywhere:
 //!   `run_scripts.rs`.
@@ -28,6 +29,7 @@
 mod clients;
 mod failover;
 mod job_control;
+mod leader;
 mod library;
 pub mod mocks;
 mod non_blocking_pipes;

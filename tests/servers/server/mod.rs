@@ -30,6 +30,7 @@
 //! - The examples of the tools do what their descriptions say: `help_examples.rs`.
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
 //! - A setting that would fail only later gets one warning at the start: `warnings.rs`.
+//! - A terminal gets a log for a person, and a pipe gets no keys by default: `terminal_log.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
 //!
 //! `authentication.rs` has what the tests with a password share.
@@ -53,5 +54,6 @@ mod reply_guarantees;
 mod signals;
 mod starting;
 mod stopping;
+mod terminal_log;
 mod unauthenticated;
 mod warnings;
