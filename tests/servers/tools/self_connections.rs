@@ -48,16 +48,17 @@ fn a_node_leaves_the_port_of_a_stopped_peer_free() {
     }
 }
 
-/// The node on port 8080 joins whichever nodes it finds on the next two ports.
+/// Before it starts, the node on port 8080 probes the next two ports for nodes to join.
 #[test]
-fn the_server_script_does_not_take_its_own_probe_for_a_node() {
+fn the_server_script_leaves_the_ports_that_it_probes_free() {
     require!(can_choose_local_port());
-    let script = "export STARTED_BY_SCRIPT=yes
-                  kvstore server 8080 >output 2>log &
-                  until grep -qs 'Starting node' output; do sleep 0.1; done
-                  head -n 1 output";
+    let script = format!(
+        "STARTED_BY_SCRIPT=yes \"$BINARY\" server 8080 >log 2>&1 &
+         until grep -qs 'Starting node' log; do sleep 0.1; done
+         kvstore server {PORT} --check"
+    );
 
-    run_in_own_network(script).expect(0, "Starting node on port 8080\n", "");
+    run_in_own_network(&script).success();
 }
 
 fn can_choose_local_port() -> bool {
