@@ -20,6 +20,7 @@ fn every_tool_accepts_every_way_to_name_a_server() {
         format!("127.0.0.1:{port}"),
         format!("-h 127.0.0.1 -p {port}"),
         format!("-p {port}"),
+        format!("{port}"),
         format!("127.0.0.1 --timeout 20 {port}"),
     ] {
         run_kvstore(format!("client {name} GET colour")).expect(0, "blue\n", "");
@@ -36,6 +37,18 @@ fn every_tool_accepts_every_way_to_name_a_server() {
     // The colons of an IPv6 address do not introduce a port.
     let message = format!("…cannot connect to [::1]:{closed}…");
     run_kvstore(format!("client ::1 {closed} PING")).expect(1, "", &message);
+}
+
+#[test]
+fn a_command_in_one_argument_gets_advice_about_the_quotes() {
+    let server = Server::start(&[]);
+    let port = server.port;
+
+    for name in [format!("localhost {port}"), format!("localhost:{port}"), format!("{port}")] {
+        let output = run(kvstore(format!("client {name}")).arg("GET age"), "");
+
+        output.expect(1, "", "…'GET age'…without quotes around the whole command…");
+    }
 }
 
 /// `-h` is also the option for the host, as in `redis-cli`.
