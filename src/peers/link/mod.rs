@@ -6,6 +6,7 @@
 //! | [`wire`] | that socket, with a timeout on inactivity |
 //! | [`dialer`] | decides when to dial, and what to do after a failure |
 //! | [`failure`] | why an attempt or a connection has failed |
+//! | [`hang_ups`] | whether a peer that has hung up deserves a warning |
 //! | [`protocol`] | the trait through which a replication mode decides what to send |
 //! | [`batch_size`] | adapts the size of batches to the connection's speed |
 //! | [`status`] | the link's state, as other threads see it |
@@ -14,6 +15,7 @@
 pub mod batch_size;
 pub mod dialer;
 pub(crate) mod failure;
+mod hang_ups;
 pub mod inbound;
 pub mod protocol;
 pub mod status;

@@ -20,6 +20,7 @@
 //! Nodes talk over a network:
 //!
 //! - Writes get through a slow link, and a link that is refused retries cheaply: `slow_links.rs`.
+//! - A node warns of a peer that is lost, and not of a healthy one: `link_warnings.rs`.
 //! - The requests between nodes are checked, and get the documented replies: `peer_protocol.rs`.
 //! - A faulty peer cannot exhaust a node's memory or block its clients: `faulty_peers.rs`.
 //! - Link-local addresses work, and a password in an address is never printed: `addresses.rs`.
@@ -37,6 +38,7 @@ mod fake_peer;
 mod faulty_peers;
 mod forgetting;
 mod future_timestamps;
+mod link_warnings;
 mod membership;
 mod peer_protocol;
 mod readiness;
