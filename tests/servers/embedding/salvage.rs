@@ -1,5 +1,6 @@
 //! The command line refuses `--salvage` with `--raft`, but a program that embeds a single node may
 //! set both. Wherever the files are damaged, that program must get its readable keys, and no panic.
+//! A damaged node that may have peers is refused, because it could break its promises to them.
 
 use std::fs;
 use std::path::Path;
@@ -10,6 +11,7 @@ use kvstore::{Client, Configuration, Error, Node, NodeServer};
 use tempfile::TempDir;
 
 use super::cluster::wait_until_unlocked;
+use crate::common::disk::directory_contents;
 use crate::common::{MIB, WAIT_TIMEOUT, assert_has, free_port, wait_until};
 
 /// Each is stored with its own name as the value, and in a frame of its own.
@@ -87,6 +89,56 @@ fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
         assert!(client.get(key).unwrap() == Some(b"new".to_vec()), "{key} has its old value");
     }
     server.stop().unwrap();
+}
+
+#[test]
+fn a_damaged_node_with_a_seed_is_refused_before_any_file_changes() {
+    let directory = TempDir::new().unwrap();
+    let mut configuration = store_keys_and_damage(directory.path(), "last-key");
+    configuration.port = free_port();
+    configuration.replication.seeds = vec![format!("127.0.0.1:{}", configuration.port)];
+
+    assert_refused_without_a_change(&configuration);
+
+    wait_until_unlocked(directory.path());
+    Node::force_new_cluster(&configuration).unwrap();
+    assert_eq!(start_and_list_keys(&configuration), ["first-key", "middle-key"]);
+}
+
+#[test]
+fn a_node_with_another_member_is_refused_only_if_it_is_damaged() {
+    let directory = TempDir::new().unwrap();
+    let first_directory = directory.path().join("first");
+    let configuration = salvage_configuration(&first_directory);
+    let first = start(&configuration).unwrap();
+
+    let mut joining = salvage_configuration(&directory.path().join("second"));
+    joining.replication.seeds = vec![first.address.to_string()];
+    let second = start(&joining).unwrap();
+    connect(&first).put("last-key", "value").unwrap();
+    second.stop().unwrap();
+    first.stop().unwrap();
+
+    wait_until_unlocked(&first_directory);
+    Node::check(&configuration).expect("an intact member may have salvage set");
+
+    wait_until_unlocked(&first_directory);
+    damage(&first_directory, "last-key");
+    assert_refused_without_a_change(&configuration);
+}
+
+/// Asserts that a start and a check fail with the same advice, and leave the files as they are.
+fn assert_refused_without_a_change(configuration: &Configuration) {
+    let directory = configuration.data_dir.as_ref().unwrap();
+    let contents_before = directory_contents(directory);
+
+    let Err(error) = Node::open(configuration.clone()) else { panic!("the node has opened") };
+    assert_has(error.to_string(), "this node may have peers");
+    assert_has(error.to_string(), "call Node::force_new_cluster");
+
+    wait_until_unlocked(directory);
+    assert_eq!(Node::check(configuration).unwrap_err().to_string(), error.to_string());
+    assert!(directory_contents(directory) == contents_before, "a file has changed");
 }
 
 fn salvage_configuration(directory: &Path) -> Configuration {
