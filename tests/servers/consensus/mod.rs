@@ -4,6 +4,7 @@
 //! - A majority replaces a lost leader, and a minority refuses requests: `failover.rs`.
 //! - A leader that is stopped leaves no client of another node in doubt: `handover.rs`.
 //! - Acknowledged writes survive even if all nodes crash at once: `persistence.rs`.
+//! - A cut log or a copied directory does not split the replicas: `copies.rs`.
 //! - A node that is too far behind for the log still catches up: `state_transfer.rs`.
 //! - With `--bootstrap-expect`, one command line creates one cluster: `founding.rs`.
 //! - That holds whatever an operator wipes, removes and restarts: `operator.rs`.
@@ -18,6 +19,7 @@
 //! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
 mod busy_remedies;
+mod copies;
 mod failover;
 mod founding;
 mod handover;
