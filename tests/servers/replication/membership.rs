@@ -75,7 +75,7 @@ fn a_peer_that_cannot_be_reached_is_shown_with_the_reason() {
     assert_has(&row, " state=connecting ");
     assert_has(&row, "refused");
 
-    node.wait_for_log(&format!("waiting for peer localhost:{unused_port} to accept"));
+    node.wait_for_log(&format!("peer localhost:{unused_port} is not listening yet"));
 
     let status = http::get(&node, "/status.json").json();
     let peer = &status["peers"][0];

@@ -34,7 +34,7 @@ mod catching_up;
 mod clocks;
 mod convergence;
 mod copies;
-mod fake_peer;
+pub mod fake_peer;
 mod faulty_peers;
 mod forgetting;
 mod future_timestamps;

@@ -40,7 +40,7 @@ fn a_node_leaves_the_port_of_a_stopped_peer_free() {
     for options in ["", "--raft --bootstrap-expect 2 --data-dir data"] {
         let script = format!(
             "kvstore server 8080 --peer 127.0.0.1:{PORT} {options} >log 2>&1 &
-             until grep -qs 'waiting for peer .* to accept connections' log; do sleep 0.1; done
+             until grep -qs 'peer .* is not listening yet' log; do sleep 0.1; done
              kvstore server {PORT} --check"
         );
 
