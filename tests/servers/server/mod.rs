@@ -29,6 +29,7 @@
 //! - `--help` fits the screen, and its examples are valid: `help.rs`.
 //! - The examples of the tools do what their descriptions say: `help_examples.rs`.
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
+//! - Nodes of `run_server.sh` that form no cluster say what would: `script_advice.rs`.
 //! - A setting that would fail only later gets one warning at the start: `warnings.rs`.
 //! - A terminal gets a log for a person, and a pipe gets no keys by default: `terminal_log.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
@@ -51,6 +52,7 @@ mod parsers;
 mod protected;
 mod random_stops;
 mod reply_guarantees;
+mod script_advice;
 mod signals;
 mod starting;
 mod stopping;
