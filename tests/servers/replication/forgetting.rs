@@ -82,7 +82,8 @@ fn a_forgotten_node_neither_receives_nor_accepts_writes() {
     assert_eq!(query(&b, "GET later"), NIL);
 
     // Both nodes tell the operator.
-    wait_until_not_ready(&b, REMOVED);
+    let advice = wait_until_not_ready(&b, REMOVED);
+    assert_has(advice, "keep it running until it has handed them off");
     b.wait_for_log(REMOVED);
     a.wait_for_log("was removed with PEER FORGET");
     assert!(replication_number(&a, "peers_refused") > 0);
