@@ -31,6 +31,7 @@
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
 //! - Nodes of `run_server.sh` that form no cluster say what would: `script_advice.rs`.
 //! - A setting that would fail only later gets one warning at the start: `warnings.rs`.
+//! - `--verbose` shows each step of a write, and never a value: `verbose.rs`.
 //! - A terminal gets a log for a person, and a pipe gets no keys by default: `terminal_log.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
 //!
@@ -58,4 +59,5 @@ mod starting;
 mod stopping;
 mod terminal_log;
 mod unauthenticated;
+mod verbose;
 mod warnings;
