@@ -1,7 +1,7 @@
 //! Checks that chapters 10 to 13 show the code as their patches leave it.
 //!
 //! These chapters quote a store that is in no file: `third.rs` with the patches so far. So the
-//! tests apply those patches to a copy. `tests/servers/exercises/practical/` runs the patched stores.
+//! tests apply those patches to a copy. `tests/servers/exercises/practical/` runs the results.
 
 use std::path::{Path, PathBuf};
 use std::process::{self, Command};
