@@ -8,8 +8,9 @@
 //!
 //! - Those that the script words itself, with `error` or `redis.error_reply`. The library that sent
 //!   the script may compare the whole text.
-//! - Those with which the server refuses or stops a run, such as at a limit. They are no fault of
-//!   one line, and some end with a promise that nothing was changed, which clients look for there.
+//! - Those with which the server refuses or stops a run, such as at a limit. No single line causes
+//!   them. Also, some end by saying that nothing was changed, and clients look for those words at
+//!   the end of the message.
 
 use super::lexer::normalize_line_breaks;
 use crate::base::error::Error;

@@ -2,23 +2,28 @@
 //!
 //! Node B votes for A in term 5, and acknowledges entry 70. Then B crashes, and the end of its log
 //! is lost. If B started all the same, it could vote for C in term 5 too, or help to elect a leader
-//! that lacks entry 70. Ready nodes would then have different data.
+//! that lacks entry 70. The term could then have two leaders, or a committed write could be lost.
 //!
-//! A node without peers has made such promises to no other node, and no other node has its data. So
-//! it may start with what is left, and only warns. [`crate::durability`] cannot tell the two cases
-//! apart, because the members are listed in the log. It reports two kinds of loss instead of
-//! failing: a log that is shorter than its recent frames prove, and whatever `salvage` has skipped.
+//! A node without peers has given no vote or acknowledgment to another node, and no other node has
+//! its data. So it may start with what is left, and only warns.
+//!
+//! [`crate::durability`] cannot tell whether a node has peers, because the members are listed in
+//! Raft entries, which it does not interpret. So it leaves two kinds of loss for this module to
+//! judge: the records that `salvage` has skipped, and a *short log*. A log is short if it ends
+//! before bytes that were once on disk, according to the file
+//! [`recent`](crate::durability::recent_frames).
 //!
 //! # Invariants
 //!
 //! - A node that is known to have lost records starts only if it has no other member and no seed.
-//! - The decision comes before any file is changed. A start saves the present lengths of the logs,
-//!   after which a short log could look intact.
+//! - The decision comes before any file is changed. Starting a node saves the current length of
+//!   each log, so the next start could take a short log for an intact one.
 //! - `--check` and a start call the same function, [`RecoveredLog::check_may_start`].
 //!
 //! # What is left out
 //!
-//! A node without seeds passes for a lone one if it has lost every entry that names another member.
+//! A node may lose every entry that names another member, but keep an older one that names only
+//! itself. Unless it has seeds, it is then mistaken for a node without peers, and starts.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +41,7 @@ use crate::raft::replica::INITIAL_TERM;
 use crate::raft::{EntryId, Membership, Payload, PersistentState};
 use crate::store::KeyValueStore;
 
-/// What the records of a Raft node's directory add up to.
+/// The Raft state that results from replaying all records of a data directory.
 pub(super) struct RecoveredLog {
     pub(super) state: PersistentState,
     /// Whether a salvage has skipped lost records.
@@ -100,7 +105,8 @@ impl RecoveredLog {
         // The entries that name the peers may be among the lost ones, so a seed counts too.
         let has_seeds = !configuration.replication.seeds.is_empty();
 
-        // With no list at all, only `salvage` says that this is the last node.
+        // If no list of members has survived, assume that there are peers. By setting `salvage`,
+        // the operator states that no other node is left.
         let are_members_unknown = members.is_empty() && !configuration.salvage;
 
         has_other_member || has_seeds || are_members_unknown
@@ -124,7 +130,7 @@ fn damaged_member_error(damage: &str, files: &Recovered) -> Error {
         return error;
     }
 
-    // Only a program can get here, because the command line refuses `--raft --salvage`.
+    // Only a program that uses the library gets here: the command line refuses `--raft --salvage`.
     Error::Corrupt(format!(
         "{error}. If no other node is left, copy the directory, call Node::force_new_cluster with \
          salvage, and open the node again"

@@ -1,15 +1,17 @@
 //! Decides whether a peer that has hung up deserves a warning.
 //!
-//! Node C leaves a cluster of three. A bans C, and then hangs up on B, so that B dials again and
-//! reads the ban in A's reply. Both nodes are healthy, and a warning would send their operator
-//! looking for a fault. But B sees the same closed socket if A has been killed.
+//! Node C leaves a cluster of three. A *bans* C, which means that it refuses C's id from now on. To
+//! spread the ban, A closes B's connection (it *hangs up*), so that B dials again and reads the ban
+//! in A's reply. Both nodes are healthy, and a warning would send their operator looking for a
+//! fault. But B sees the same closed socket if A has been killed.
 //!
 //! The next attempt tells the two apart, so the warning waits for it. A hang-up is *explained* if
 //! that attempt reaches the same process, and its bans have changed since the old connection began.
 //! Anything else gets the warning: a failed attempt, a restarted peer, or a connection that has
 //! simply broken.
 //!
-//! Only the log waits. `PEERS` shows the lost connection at once, and a timeout is logged at once.
+//! Only the warning is delayed: `PEERS` shows the lost connection at once. A timeout is not a
+//! hang-up, and is logged at once.
 
 use crate::base::reason::Reason;
 use crate::base::types::NodeId;

@@ -50,7 +50,7 @@ fn starting_writing_and_stopping_has_no_surprises() {
     let outcomes = in_threads(SEEDS.len(), |index| play(SEEDS[index]));
     let Some(outcomes) = outcomes.into_iter().collect::<Option<Vec<_>>>() else { return };
 
-    // Most sequences are harmless, so make sure that these seeds reach the ones that are not.
+    // In most sequences every stop is quiet, so make sure that these seeds reach the other endings.
     let endings: BTreeSet<Ending> = outcomes.into_iter().flatten().collect();
     for ending in [Ending::LostAtOnce, Ending::SavedByRestart, Ending::LostBesideStranger] {
         assert!(endings.contains(&ending), "no seed has reached {ending:?}");
@@ -281,7 +281,7 @@ impl User {
         assert_lacks_message(log, "src/replication", "have not acknowledged");
         assert_lacks_message(log, "src/tools", "that this node is leaving");
 
-        // A stranger is another node, and may be reported as a member's replacement.
+        // A stranger may take a member's port, and the stopping node then advises `PEER FORGET`.
         if self.nodes.is_empty() && ending != Ending::LostBesideStranger {
             assert_lacks_message(log, "src/tools", "PEER FORGET");
         }
