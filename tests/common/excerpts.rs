@@ -1,4 +1,4 @@
-//! Finds the excerpts from the source that a page of the manual shows.
+//! Finds the excerpts from the source that a page of the book shows.
 //!
 //! An excerpt is a `rust` block. The line above it is its *caption*, which names a file and a
 //! function.

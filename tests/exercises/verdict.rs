@@ -150,7 +150,7 @@ impl fmt::Display for BrokenPromise {
         }
         writeln!(f, "   Hint: {}", row.hint)?;
 
-        // Where the real store has no solution, or a long one, the row names a file of the manual.
+        // Where the real store has no solution, or a long one, the row names a file of the book.
         let is_real_store = !row.source_file.starts_with("src/book/");
         let label = if is_real_store { "In the real store" } else { "A solution" };
         write!(f, "   {label}: {}", row.source_file)
