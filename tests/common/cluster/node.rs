@@ -263,6 +263,21 @@ impl Node {
         }
     }
 
+    /// Returns the path of the newest Raft log.
+    pub fn newest_raft_log(&self) -> PathBuf {
+        let paths = fs::read_dir(self.directory()).unwrap().map(|file| file.unwrap().path());
+        let logs = paths.filter(|path| path.extension().is_some_and(|kind| kind == "raftlog"));
+        logs.max().expect("the node has a Raft log")
+    }
+
+    /// Cuts a stopped node's newest Raft log in the middle of the last frame that has `text`.
+    pub fn cut_log_within(&self, text: &str) {
+        let path = self.newest_raft_log();
+        let log = fs::read(&path).unwrap();
+        let offset = log.windows(text.len()).rposition(|bytes| bytes == text.as_bytes());
+        fs::write(path, &log[..offset.expect("the log has the text")]).unwrap();
+    }
+
     /// Returns the address at which other nodes reach this one.
     pub fn address(&self) -> String {
         match &self.machine {

@@ -9,6 +9,8 @@ use crate::common::{
     run, wait_until_not_ready, wait_until_ready,
 };
 
+const LOG_HEADER_BYTES: u64 = 36;
+
 const SHORT_LOG: &str = "or the directory was copied while its node was running";
 
 /// The member could vote twice in a term, or for a leader that lacks a committed write.
@@ -25,7 +27,7 @@ fn a_member_whose_log_was_cut_after_a_crash_is_refused_but_can_be_converted() {
     let member = &mut cluster[0];
     member.kill();
     member.seeds.clear();
-    cut_log_within(member, "cut-key");
+    member.cut_log_within("cut-key");
     let contents_before = directory_contents(&member.directory());
 
     // The check comes first, because a start that is not refused would never end.
@@ -42,6 +44,57 @@ fn a_member_whose_log_was_cut_after_a_crash_is_refused_but_can_be_converted() {
     assert_eq!(query(member, "EXISTS kept-key cut-key"), "1");
 }
 
+/// Its snapshot says that the node is alone, and the rest of its log names only a learner.
+#[test]
+fn a_founder_that_has_lost_the_promotion_of_its_peer_is_refused() {
+    let mut founder = start_lone_node();
+    founder.stop();
+    run_with(&founder, &["--force-new-cluster"]).expect(0, "…", "…");
+    founder.restart();
+
+    let mut cluster = RaftCluster { nodes: vec![founder] };
+    cluster.add(Node::raft().with(&[FAST_ELECTIONS]));
+    cluster.wait_for_voters(2);
+    cluster.put("witness", "value");
+    cluster.wait_until_converged();
+    cluster[0].kill();
+
+    // The promotion is the last entry that has the peer's address.
+    cluster[0].cut_log_within(&format!(":{}", cluster[1].port));
+
+    run_with(&cluster[0], &["--check"]).expect(1, "…", &format!("…{SHORT_LOG}…"));
+}
+
+/// The member would take itself for a new node, and create a second cluster.
+#[test]
+fn a_member_whose_log_was_cut_back_to_its_header_is_refused() {
+    let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
+    cluster.put("witness", "value");
+    cluster[0].kill();
+
+    let log = fs::File::options().write(true).open(cluster[0].newest_raft_log()).unwrap();
+    log.set_len(LOG_HEADER_BYTES).unwrap();
+
+    run_with(&cluster[0], &["--check"]).expect(1, "…", &format!("…{SHORT_LOG}…"));
+}
+
+/// Only `--fsync always` replaces the file `recent`, so the evidence of the loss stays around.
+#[test]
+fn a_lone_node_that_has_continued_after_a_cut_may_get_a_seed() {
+    let mut node = start_lone_node();
+    assert_ok(&node, "SET cut-key value");
+    assert_ok(&node, "SET witness value");
+    node.kill();
+    node.cut_log_within("cut-key");
+
+    node.options.push("--fsync=everysec".into());
+    node.restart();
+    wait_until_ready(&node);
+    node.stop();
+
+    run_with(&node, &["--check", "--peer", &node.address()]).expect(0, "…are valid…", "…");
+}
+
 #[test]
 fn a_lone_node_whose_log_was_cut_only_warns_unless_it_has_a_seed() {
     let mut node = start_lone_node();
@@ -49,7 +102,7 @@ fn a_lone_node_whose_log_was_cut_only_warns_unless_it_has_a_seed() {
         assert_ok(&node, &format!("SET {key} value"));
     }
     node.kill();
-    cut_log_within(&node, "cut-key");
+    node.cut_log_within("cut-key");
 
     // The lost entries may have added that seed as a member.
     let with_seed = run_with(&node, &["--check", "--peer", &node.address()]);
@@ -99,14 +152,6 @@ fn start_lone_node() -> Node {
     let node = Node::raft().with(&[FAST_ELECTIONS]).start();
     wait_until_ready(&node);
     node
-}
-
-/// Cuts a stopped node's first log in the middle of the frame that has `key`.
-fn cut_log_within(node: &Node, key: &str) {
-    let path = node.directory().join("0000000001.raftlog");
-    let log = fs::read(&path).unwrap();
-    let offset = log.windows(key.len()).position(|bytes| bytes == key.as_bytes());
-    fs::write(path, &log[..offset.expect("the log has the key")]).unwrap();
 }
 
 /// Runs a stopped node's command line with further options, until the process exits.
