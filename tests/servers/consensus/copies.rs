@@ -159,7 +159,7 @@ fn a_lone_node_is_not_ready_while_its_seed_has_its_id() {
     for node in [&original, &copy] {
         // A node gives this reason only once it has elected itself.
         let reason = wait_until_not_ready(node, "has the same id");
-        assert_has(&reason, "That may be either");
+        assert_has(&reason, "The copy may be either");
         assert_lacks_message(&reason, "src/peers", "Keep clients away from");
     }
 

@@ -60,7 +60,8 @@ fn a_raft_node_that_starts_first_says_which_node_to_start() {
     let directories = TempDir::new().unwrap();
     let _second = start_on_disk(&machine, &directories, 8081, &["--raft --request-timeout 1"]);
 
-    let advice = "Start the node at localhost:8080, with --raft and a --data-dir of its own";
+    let advice =
+        "at localhost:8080, through which this node joins. Start a node there, with --raft";
     wait_for_text(advice, || machine.query(8081, "PUT name Ada"));
     let _first = start_on_disk(&machine, &directories, 8080, &["--raft"]);
 
