@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
-use super::repository;
+use super::{repository, run};
 
 /// Returns the fenced code blocks of a Markdown page that are tagged with `language`. The path of
 /// the page is relative to the repository, as in `code_blocks("README.md", "rust")`.
@@ -34,6 +35,15 @@ pub fn temp_file_with(contents: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().expect("create a temporary file");
     fs::write(&file, contents).expect("write the file");
     file
+}
+
+/// Writes a script that a test is going to execute.
+///
+/// `tee` does the writing. If this process had the script open for writing, a child that another
+/// test is starting could inherit it, and running the script would fail with "Text file busy".
+pub fn write_script(path: &Path, text: &str) {
+    run(Command::new("tee").arg(path), text).success();
+    fs::set_permissions(path, PermissionsExt::from_mode(0o755)).expect("set the permissions");
 }
 
 /// Writes a file and sets its Unix permissions, such as `0o600`.

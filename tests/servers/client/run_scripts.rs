@@ -12,7 +12,7 @@ use std::{env, fs, thread};
 
 use crate::common::{
     Node, Output, Server, folder_with_scripts, free_port, have_open_files, repository, require,
-    run, spawn, write_with_mode,
+    run, spawn, write_script, write_with_mode,
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
@@ -215,7 +215,7 @@ fn help_command(scripts: &Path) -> Command {
 /// Runs `command` with a `PATH` on which `cargo` is a shell script with this body.
 pub(super) fn run_with_fake_cargo(command: &mut Command, body: &str) -> Output {
     let folder = tempfile::tempdir().unwrap();
-    write_with_mode(&folder.path().join("cargo"), &format!("#!/bin/sh\n{body}\n"), 0o755);
+    write_script(&folder.path().join("cargo"), &format!("#!/bin/sh\n{body}\n"));
 
     let path = format!("{}:{}", folder.path().display(), env::var("PATH").unwrap());
     run(command.env("PATH", path), "")
