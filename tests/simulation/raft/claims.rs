@@ -74,10 +74,10 @@ impl Cluster {
     /// Asks about the first unconfirmed round of the node's term, and of the terms around it.
     fn check_read_round_outcomes(&mut self, node: NodeIndex) {
         let replica = self.machines[node].replica();
-        let exchanges = &self.oracles.for_replica(replica).exchanges;
 
         for term in replica.term().saturating_sub(1)..=replica.term() + 1 {
-            let round = ReadRound { term, number: exchanges.confirmed_round(term) + 1 };
+            let confirmed_round = self.oracles.confirmed_round_for(replica, term);
+            let round = ReadRound { term, number: confirmed_round + 1 };
             let is_confirmed = replica.read_round_outcome(round) == WaitOutcome::Succeeded;
             assert!(!is_confirmed, "node {} takes {round:?} for confirmed", replica.id());
         }

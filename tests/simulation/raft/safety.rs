@@ -28,6 +28,20 @@ impl Oracles {
         self.0.entry(replica.members().cluster_id).or_default()
     }
 
+    /// Returns the latest read round of `term` that `replica` may rightly take for confirmed.
+    ///
+    /// A joining node can hear of a round in a heartbeat, before any entry has told it which
+    /// cluster it belongs to. For such a node, the rounds of every cluster count.
+    pub fn confirmed_round_for(&mut self, replica: &Replica, term: Term) -> u64 {
+        let knows_its_cluster = !replica.members().nodes.is_empty();
+        if knows_its_cluster {
+            return self.for_replica(replica).exchanges.confirmed_round(term);
+        }
+
+        let rounds = self.0.values().map(|oracle| oracle.exchanges.confirmed_round(term));
+        rounds.max().unwrap_or(0)
+    }
+
     /// Whether any cluster has committed an entry.
     pub fn has_seen_a_commit(&self) -> bool {
         self.0.values().any(|oracle| oracle.last_committed_index() > 0)
