@@ -8,7 +8,7 @@ use crate::consensus::session::EXPIRED_KEYS_PER_REQUEST;
 use crate::consensus::state_machine::evaluate::OPEN_ENTRY_BYTES_MAX;
 use crate::consensus::state_machine::request::{AtomicRequest, FORWARD_BYTES_MAX, Proposal};
 use crate::node::ConnectionState;
-use crate::node::databases::ScanOptions;
+use crate::node::scan::ScanOptions;
 use crate::peers::messages::raft_messages::AppendedRange;
 
 /// The entries in which the leader of a test's follower has put the writes of its client.
