@@ -2,7 +2,8 @@
 //!
 //! An attempt is a patch for a task's starting point, in its chapter's subfolder of [`FOLDER`].
 //! Its name begins with `right-` or `wrong-`, and the text above its diff says what it does. A
-//! wrong one also has a line `Expect: WORDS`, with words that the report must contain.
+//! wrong one also has lines `Expect: WORDS`, at least one, with words that the report must contain.
+//! A line `Never: WORDS` has words that it must not contain. In both, `…` matches any text.
 //!
 //! The environment variable `ATTEMPT` selects those whose path contains it, as in `ATTEMPT=/8/`.
 
@@ -11,7 +12,7 @@ use std::env;
 use super::super::patches::{apply_patch, can_patch_lessons};
 use super::{Learner, TASKS};
 use crate::common::sources::{find_files_on_disk, read, relative_path};
-use crate::common::{in_threads, require, run};
+use crate::common::{in_threads, is_like, require, run};
 
 const FOLDER: &str = "tests/servers/exercises/task_attempts/";
 
@@ -58,12 +59,27 @@ fn find_false_verdict(learner: &Learner, patch: &str) -> Option<String> {
     let is_expected = if name.starts_with("right-") {
         output.code == Some(0)
     } else {
-        let text = read(patch);
-        let words = text.lines().find_map(|line| line.strip_prefix("Expect: ")).expect(patch);
-        output.code == Some(1) && output.stdout.contains(words)
+        output.code == Some(1) && is_expected_report(&output.stdout, patch)
     };
     if is_expected {
         return None;
     }
     Some(format!("{patch} gets an unexpected verdict:\n{}{}", output.stdout, output.stderr))
+}
+
+fn is_expected_report(report: &str, patch: &str) -> bool {
+    let text = read(patch);
+    assert!(text.contains("\nExpect: "), "{patch} expects nothing");
+
+    for line in text.lines() {
+        let (must_appear, words) = match line.split_once(": ") {
+            Some(("Expect", words)) => (true, words),
+            Some(("Never", words)) => (false, words),
+            _ => continue,
+        };
+        if is_like(report, &format!("…{words}…")) != must_appear {
+            return false;
+        }
+    }
+    true
 }
