@@ -1,5 +1,5 @@
-//! `--verbose` logs one line for each step of a write. These tests read the lines from a pipe, and
-//! `terminal_log.rs` checks when a terminal gets them without the option.
+//! `--verbose` logs writes, and how they reach other nodes. These tests read the lines from a pipe,
+//! and `terminal_log.rs` checks when a terminal gets them without the option.
 
 use std::time::Instant;
 
@@ -63,6 +63,19 @@ fn every_kind_of_write_gets_one_plain_line_for_each_key() {
         r#"stored "last" in database 3"#,
     ];
     assert_eq!(lines, expected);
+}
+
+#[test]
+fn both_nodes_show_a_key_as_it_was_typed() {
+    let [a, b] = start_in_memory(&["-v"]);
+
+    for (key, shown) in [("größe", "größe"), ("größe\u{200b}", r"größe\xe2\x80\x8b")] {
+        client(&a).put(key, "v").unwrap();
+
+        a.wait_for_log(&format!("stored \"{shown}\"\n"));
+        a.wait_for_log(&format!("has acknowledged \"{shown}\"\n"));
+        b.wait_for_log(&format!("received \"{shown}\" from"));
+    }
 }
 
 #[test]
@@ -218,6 +231,32 @@ fn a_raft_entry_is_shown_as_it_is_appended_acknowledged_and_applied() {
         &format!("{appended}\n{acknowledged}\n{applied}\nappended"),
     );
     assert_has(steps(follower).join("\n"), &format!("{appended}\n{applied}\nappended"));
+}
+
+#[test]
+fn a_node_says_that_it_leads_before_it_appends_its_no_op() {
+    let mut cluster = RaftCluster::start_together(3, &["-v"]);
+    let founder = cluster.leader();
+    assert_leads_before_its_no_op(&cluster[founder]);
+
+    cluster[founder].kill();
+
+    assert_leads_before_its_no_op(&cluster[cluster.leader()]);
+}
+
+/// Asserts that `server` has said that it leads before any line about the no-op of that term.
+fn assert_leads_before_its_no_op(server: &Server) {
+    const LEADS: &str = "this node is the leader in term ";
+
+    server.wait_for_log(LEADS);
+    let log = server.log();
+    let (_, after_first_win) = log.split_once(LEADS).unwrap();
+    let term = after_first_win.lines().next().unwrap();
+    let no_op = format!(" of term {term} (a no-op)");
+    server.wait_for_log(&no_op);
+
+    let log = server.log();
+    assert!(log.find(LEADS) < log.find(&no_op), "{log}");
 }
 
 /// Returns the lines of `--verbose` so far, without their prefixes.
