@@ -63,7 +63,7 @@ impl DurableNode {
         let replication = TestNode::assemble(configuration.clone(), &store, storage, Some(system));
 
         let manager = Arc::clone(&replication.manager);
-        let replicator = Arc::new(EventualReplicator::new(manager, threads, &Settings::default()));
+        let replicator = Arc::new(EventualReplicator::new(manager, threads));
         let settings = Settings::default();
         let node =
             Node::from_parts(configuration, settings, OWN, store, Some(durability), replicator);

@@ -29,9 +29,11 @@
 //! - `--help` fits the screen, and its examples are valid: `help.rs`.
 //! - The examples of the tools do what their descriptions say: `help_examples.rs`.
 //! - An error message names the mistake, and the exit code reports it: `messages.rs`.
+//! - A healthy cluster logs no warning, and names only real members: `healthy_cluster.rs`.
+//! - The advice at a terminal works if the user follows it: `terminal_advice.rs`.
 //! - Nodes of `run_server.sh` that form no cluster say what would: `script_advice.rs`.
 //! - A setting that would fail only later gets one warning at the start: `warnings.rs`.
-//! - `--verbose` shows each step of a write, and never a value: `verbose.rs`.
+//! - `--verbose` shows how a write travels, and never its value: `verbose.rs`.
 //! - A terminal gets a log for a person, and a pipe gets no keys by default: `terminal_log.rs`.
 //! - A server keeps serving when its output cannot be written: `blocked_output.rs`.
 //!
@@ -41,6 +43,7 @@ mod authentication;
 mod blocked_output;
 mod connection_state;
 mod connections;
+mod healthy_cluster;
 mod help;
 mod help_examples;
 mod joined_by_script;
@@ -57,6 +60,7 @@ mod script_advice;
 mod signals;
 mod starting;
 mod stopping;
+mod terminal_advice;
 mod terminal_log;
 mod unauthenticated;
 mod verbose;

@@ -1,0 +1,110 @@
+//! At a terminal, the server and the client say what to do next. These tests follow that advice. A
+//! program that reads a pipe gets none that only a person could follow.
+
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::terminal_log::start_server;
+use crate::common::{
+    RawConnection, Server, Terminal, assert_has, assert_lacks_message, folder_with_scripts,
+    free_ports, kvstore, run, run_client, shell_quote, wait_until,
+};
+
+const HOW_TO_STOP: &str = "To stop one node, send it SHUTDOWN from another terminal: ";
+const HOW_TO_RESTART: &str = "If yours has stopped, restart it with the same options; with \
+                              --nodes, press Enter in its terminal";
+const HOW_TO_SIGN_IN: &str = "In a browser, sign in as the user ";
+const HOW_TO_AUTHENTICATE: &str = "at this prompt, type AUTH <password>";
+
+/// A plain new server on the stopped node's port would be empty, and the write would seem lost.
+#[test]
+fn the_advice_stops_one_node_of_a_local_cluster_and_brings_it_back_with_its_data() {
+    let port = free_ports(3);
+    let scripts = folder_with_scripts();
+    let mut cluster = start_server("", &format!("{port} --nodes 3"));
+    cluster.wait_for(HOW_TO_STOP);
+    cluster.wait_for("SHUTDOWN\n");
+    let (_, stop_command) = cluster.shown.split_once(HOW_TO_STOP).unwrap();
+    let mut prompt = Terminal::start_kvstore(&format!("client localhost {port}"));
+    prompt.enter("PUT name Dylan");
+    prompt.wait_for("Response: OK");
+
+    let mut shell = Command::new("sh");
+    run(shell.args(["-c", stop_command]).current_dir(&scripts), "").expect(0, "OK\n", "");
+    cluster.wait_for("To restart it, press Enter");
+
+    prompt.enter("GET name");
+    prompt.wait_for(HOW_TO_RESTART);
+    assert_has(run_client(port, "GET name").stderr, HOW_TO_RESTART);
+
+    cluster.type_line("");
+    wait_until("the node is back", || run_client(port, "GET name").stdout == "Dylan\n");
+}
+
+#[test]
+fn a_server_with_a_password_names_the_user_that_its_page_accepts() {
+    // This is `default:secret` in Base64.
+    const REQUEST: &str = "GET / HTTP/1.0\r\nAuthorization: Basic ZGVmYXVsdDpzZWNyZXQ=\r\n\r\n";
+
+    for options in ["", "--nodes 2", "--demo --eventual"] {
+        let port = free_ports(3);
+        let temp_dir = TempDir::new().unwrap();
+        let variables =
+            format!("KVSTORE_PASSWORD=secret TMPDIR={}", shell_quote(temp_dir.path().display()));
+
+        let mut server = start_server(&variables, &format!("{port} {options}"));
+
+        server.wait_for(&format!("{HOW_TO_SIGN_IN}\"default\"\n"));
+        assert_has(RawConnection::connect(port).send_and_read_to_end(REQUEST), "HTTP/1.1 200");
+    }
+}
+
+#[test]
+fn a_server_gives_no_advice_that_does_not_apply() {
+    for (variables, options) in [
+        ("", ""),
+        ("", "--demo --eventual"),
+        ("KVSTORE_PASSWORD=secret", "2>&1 | cat"),
+        ("KVSTORE_PASSWORD=secret", "--nodes 2 2>&1 | cat"),
+    ] {
+        let port = free_ports(3);
+        let temp_dir = TempDir::new().unwrap();
+        let variables = format!("{variables} TMPDIR={}", shell_quote(temp_dir.path().display()));
+        let mut server = start_server(&variables, &format!("{port} {options}"));
+        server.wait_for("\nServer started");
+
+        // The advice goes to stderr, so wait for a later line there.
+        let mut client = kvstore(format!("client localhost {port} SHUTDOWN"));
+        if variables.contains("KVSTORE_PASSWORD") {
+            client.env("KVSTORE_PASSWORD", "secret");
+        }
+        run(&mut client, "").success();
+        server.wait_for("stopped ");
+
+        assert_lacks_message(&server.shown, "src/tools", HOW_TO_STOP);
+        assert_lacks_message(&server.shown, "src/tools", HOW_TO_SIGN_IN);
+    }
+}
+
+#[test]
+fn only_the_prompt_advises_auth() {
+    let server = Server::with_password("secret", &[]);
+    let client_args = format!("client localhost {}", server.port);
+
+    for options in ["", "--database 3"] {
+        let mut prompt = Terminal::start_kvstore(&format!("{client_args} {options}"));
+        prompt.enter("PUT name Dylan");
+        prompt.wait_for(HOW_TO_AUTHENTICATE);
+        prompt.enter("AUTH secret");
+        prompt.enter("GET name");
+        prompt.wait_for("Value: NOT_FOUND");
+    }
+
+    let single_command = Terminal::start_kvstore(&format!("{client_args} GET name")).finish();
+    let piped = run(&mut kvstore(&client_args), "GET name\n").stderr;
+    for output in [single_command, piped] {
+        assert_has(&output, "Authentication required");
+        assert_lacks_message(output, "src/tools", HOW_TO_AUTHENTICATE);
+    }
+}
