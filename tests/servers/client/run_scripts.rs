@@ -12,7 +12,7 @@ use std::{env, fs, thread};
 
 use crate::common::{
     Node, Output, Server, folder_with_scripts, free_port, have_open_files, repository, require,
-    run, spawn, write_script, write_with_mode,
+    run, run_client, spawn, write_script, write_with_mode,
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
@@ -32,6 +32,32 @@ fn the_scripts_work_from_any_folder_and_through_links() {
 
     let leftover_count = fs::read_dir(&elsewhere).unwrap().count();
     assert_eq!(leftover_count, 0, "the scripts have left files in the working directory");
+}
+
+#[test]
+fn the_scripts_tell_their_version() {
+    const VERSION: &str = concat!("kvstore ", env!("CARGO_PKG_VERSION"), "\n");
+    let scripts = folder_with_scripts();
+
+    for (name, args) in [
+        ("run_server.sh", "--version"),
+        ("run_server.sh", "0 --raft --version"),
+        ("run_client.sh", "--version"),
+        ("run_client.sh", "localhost 1 --version"),
+    ] {
+        let mut script = Command::new(scripts.path().join(name));
+        run(script.args(args.split(' ')), "").expect(0, VERSION, "");
+    }
+}
+
+#[test]
+fn after_a_command_the_version_option_is_a_key_or_a_value() {
+    let server = Server::start(&[]);
+
+    for word in ["--version", "-V"] {
+        run_client(server.port, &format!("PUT {word} {word}")).expect(0, "OK\n", "");
+        run_client(server.port, &format!("GET {word}")).expect(0, &format!("{word}\n"), "");
+    }
 }
 
 /// A reader can check at a glance what a script does before running it.
