@@ -10,17 +10,22 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::run_scripts::run_with_fake_cargo;
-use crate::common::{Output, repository, run, shell_quote, wait_until};
+use crate::common::{Output, in_threads, repository, run, shell_quote, wait_until};
 
-/// Keeps the original in `backup`, with an old modification time, and then edits the program.
+/// Keeps the original in `backup` and in `src.bak`, with an old modification time, and then edits
+/// the program.
 const EDIT: &str = r#"
     mkdir backup
     echo '"original"' >backup/text.rs
     touch -t 200001010000 backup/text.rs
+    cp -Rp src src.bak
+    cp -Rp backup src.bak/words
     mkdir src/words
     echo '"edited"' >src/words/text.rs"#;
 
 const MOVE_BACK: &str = "mv backup/text.rs src/words/text.rs";
+const COPY_BACK: &str = "cp -p backup/text.rs src/words/text.rs";
+const RESTORE_SRC: &str = "rm -r src && mv src.bak src";
 
 #[test]
 fn an_edit_that_is_undone_by_moving_a_file_is_compiled() {
@@ -30,13 +35,19 @@ fn an_edit_that_is_undone_by_moving_a_file_is_compiled() {
 /// This changes the modification time of no directory either.
 #[test]
 fn an_edit_that_is_undone_by_copying_a_file_with_its_time_is_compiled() {
-    check_undo("cp -p backup/text.rs src/words/text.rs");
+    check_undo(COPY_BACK);
 }
 
 /// This does not even give the file a new change time.
 #[test]
 fn an_edit_that_is_undone_by_moving_a_directory_is_compiled() {
     check_undo("rm -r src/words && mv backup src/words");
+}
+
+/// This gives a new change time to `src` alone, and a new modification time to nothing in it.
+#[test]
+fn an_edit_that_is_undone_by_moving_all_of_src_is_compiled() {
+    check_undo(RESTORE_SRC);
 }
 
 fn check_undo(undo: &str) {
@@ -61,16 +72,22 @@ fn an_edit_that_is_undone_during_a_build_is_compiled_at_the_next_start() {
 /// The sources are the same as at the script's last build, but the binary is not.
 #[test]
 fn an_edit_that_only_cargo_has_seen_can_be_undone() {
-    let checkout = Checkout::build_edited();
-    checkout.run_shell(
-        r#"mv src/words/text.rs backup/text.rs
-           echo '"experiment"' >src/words/text.rs
-           cargo build --release --target-dir target"#,
-    );
+    const EXPERIMENT: &str = r#"
+        rm -rf src.bak
+        cp -Rp src src.bak
+        cp -p src/words/text.rs backup/text.rs
+        echo '"experiment"' >src/words/text.rs
+        cargo build --release --target-dir target"#;
 
-    checkout.run_shell(MOVE_BACK);
+    in_threads(3, |index| {
+        let undo = [MOVE_BACK, COPY_BACK, RESTORE_SRC][index];
+        let checkout = Checkout::build_edited();
+        checkout.run_shell(EXPERIMENT);
 
-    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+        checkout.run_shell(undo);
+
+        checkout.start().expect(0, "edited", "Compiling kvstore again…");
+    });
 }
 
 #[test]
