@@ -14,7 +14,7 @@ use super::sample_data::{
 use crate::common::{
     ChildGuard, MIB, Node, RawConnection, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, disk,
     encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, own_keys, put_all,
-    require, run, run_client, run_kvstore, start_linked, wait_for_peers, wait_for_value,
+    replicate, require, run, run_client, run_kvstore, start_linked, wait_for_peers, wait_for_value,
     wait_until, wait_until_ready,
 };
 
@@ -140,6 +140,25 @@ fn on_a_full_disk_an_export_saves_the_keys_that_a_delete_leaves_in_doubt() {
 
     let mut restore = kvstore(format!("client 127.0.0.1:{} --salvage", server.port));
     run(&mut restore, export.stdout).expect(1, "", "…keys written: 2…");
+}
+
+/// The node may lack keys that its peer has, so the deletion fails. But if it stopped for that
+/// reason, the operator could not use it to make room.
+#[test]
+fn on_a_full_disk_a_node_with_peers_deletes_the_keys_that_it_finds_by_prefix() {
+    let Some(tmpfs) = Tmpfs::mount(2) else { return };
+    let [peer, node] = start_linked([Node::disk(), Node::disk().on_tmpfs(Some(tmpfs))]);
+    replicate(&peer, "SET old v", &node);
+    let tmpfs = node.tmpfs.as_ref().expect("the node is on a tmpfs");
+    tmpfs.set_full(true);
+    write_until_full(node.connect(), 20_000);
+
+    let output = run_client(node.port, "--delete-prefix old");
+
+    output.expect(1, "", "…missed any writes that other nodes have accepted…");
+    tmpfs.set_full(false);
+    wait_until_ready(&node);
+    wait_for_value(&peer, "old", None);
 }
 
 /// A full disk often leads to a restart. A node that then refused to start would make intact data
