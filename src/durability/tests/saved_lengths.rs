@@ -266,6 +266,39 @@ fn a_viewer_does_not_hold_a_newer_manifest_against_the_files_that_it_saw() {
     assert_eq!(inspect(&driver.disk, &context).unwrap().first_damage, None);
 }
 
+/// The viewer reads the manifest, the recent frames and the log one after the other. Here the node
+/// writes before each of those reads in turn, by as much as several preallocations.
+#[test]
+fn a_viewer_never_finds_the_log_of_a_running_raft_node_short() {
+    // The viewer needs three reads. The margin is for one that reads a file again.
+    const READS_MAX: u64 = 5;
+    let follow_ups: [fn(&LogUser) -> Result<()>; 3] =
+        [|_| Ok(()), LogUser::rotate, |node| node.log.finish()];
+
+    for reads in 0..READS_MAX {
+        for frames in 1..20 {
+            for follow_up in follow_ups {
+                let disk = ModelDisk::default();
+                let node = LogUser::start(&disk, Role::Raft).unwrap();
+                node.write_frames(3).unwrap();
+                let log_kind = SegmentKind::RaftLog;
+                let context =
+                    RecoveryContext { is_viewing: true, log_kind, ..recovery_context(&disk) };
+                disk.interrupt_after_reads(reads, move || {
+                    node.write_frames(frames).unwrap();
+                    follow_up(&node).unwrap();
+                    node.write_frames(2).unwrap();
+                });
+
+                let found = inspect(&disk, &context).unwrap();
+
+                let damage = found.first_damage.or(found.short_log);
+                assert_eq!(damage, None, "{frames} frames after {reads} reads");
+            }
+        }
+    }
+}
+
 /// An idle node has nothing to lose, so a disk that hangs must not make its stop fail.
 #[test]
 fn a_stop_succeeds_if_only_the_saving_of_the_length_times_out() {

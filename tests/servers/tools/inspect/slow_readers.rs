@@ -1,13 +1,18 @@
 //! The node may keep writing during a listing, and the reader may leave early.
 //!
-//! A listing that is longer than a pipe can hold waits for its reader. That lets these tests change
-//! the files at a known moment: after the first line, and before the end of the first log.
+//! A listing that is longer than a pipe can hold waits for its reader. That lets most of these
+//! tests change the files at a known moment: after the first line, and before the first log's end.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::process::Child;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::common::{Node, Output, assert_ok, kvstore, put_keys, spawn, wait_until_ready};
+use super::listing::inspect;
+use crate::common::{
+    FAST_ELECTIONS, Node, Output, assert_ok, kvstore, put_keys, spawn, under_load, wait_until,
+    wait_until_ready, while_writing_to,
+};
 
 /// The listing of these keys takes 2 MB, and a pipe holds at most 1 MiB.
 const KEYS: usize = 500;
@@ -64,6 +69,44 @@ fn an_entry_that_arrives_between_the_two_passes_is_left_out() {
 
     let lines = Output::wait_for(listing).success();
     assert_eq!(lines.matches(" SET ").count(), KEYS);
+}
+
+/// The node overwrites zeros and adds to the file `recent`. Each restart cuts off those zeros, and
+/// begins a new log. A listing that such a change disturbs may fail, but must not blame the disk.
+#[test]
+fn the_log_of_a_running_raft_node_is_never_called_corrupt() {
+    const LISTINGS_PER_RUN: usize = 5;
+    let mut node = Node::raft().with(&[FAST_ELECTIONS]).start();
+    let directory = node.directory();
+    let listings = AtomicUsize::new(0);
+
+    let list_repeatedly = |_client, should_continue: &dyn Fn() -> bool| {
+        let mut errors = Vec::new();
+        while should_continue() {
+            let output = inspect(&directory);
+            let is_disturbed = output.stderr.ends_with("run the command again\n");
+            if output.code != Some(0) && !is_disturbed {
+                errors.push(output.stderr);
+            }
+            listings.fetch_add(1, Ordering::Relaxed);
+        }
+        errors
+    };
+    let write_and_restart = || {
+        for end_run in [Node::kill, Node::stop, Node::kill] {
+            wait_until_ready(&node);
+            let target = listings.load(Ordering::Relaxed) + LISTINGS_PER_RUN;
+            while_writing_to(&[node.port], || {
+                wait_until("the log was listed", || listings.load(Ordering::Relaxed) >= target);
+                end_run(&mut node);
+            });
+            node.restart();
+        }
+    };
+
+    let errors = under_load(1, list_repeatedly, write_and_restart).concat();
+
+    assert!(errors.is_empty(), "{errors:#?}");
 }
 
 fn start_with_keys(node: Node) -> Node {
