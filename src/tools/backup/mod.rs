@@ -37,6 +37,7 @@ use std::io::{self, Write};
 use crate::base::crc32::crc32;
 use crate::client::encode_request;
 use crate::client::session::OwnedRequest;
+use crate::command::redact_command;
 
 const FORMAT_1_BEGIN_MARKER: &str = "kvstore-export-begins";
 const INCOMPLETE_MARKER: &str = "kvstore-export-incomplete";
@@ -236,7 +237,8 @@ impl BackupFault {
 
     /// The fault of a backup that contains `text`, which no export writes.
     pub(super) fn unexpected(what: &str, text: &[u8], line_number: u64) -> BackupFault {
-        BackupFault::Damaged(format!("unexpected {what} {} in line {line_number}", quote(text)))
+        let text = quote(&redact_command(text));
+        BackupFault::Damaged(format!("unexpected {what} {text} in line {line_number}"))
     }
 }
 

@@ -27,6 +27,7 @@ use crate::base::error::Error;
 use crate::client::Response;
 use crate::client::session::OwnedRequest;
 use crate::command::parse_unsigned;
+use crate::command::redact_command;
 use crate::config::Limits;
 use crate::tools::backup::{BackupFault, BackupVerifier, VerifierStep};
 
@@ -159,7 +160,10 @@ impl<R: BufRead> InputReader<R> {
         Ok(if line.is_empty() { None } else { Some(line) })
     }
 
-    fn classify_request(&mut self, request: OwnedRequest) -> Result<Option<InputItem>, InputError> {
+    fn classify_request(
+        &mut self,
+        mut request: OwnedRequest,
+    ) -> Result<Option<InputItem>, InputError> {
         if let Some(backup) = &mut self.backup {
             return Ok(match backup.verify(request, self.line_number)? {
                 VerifierStep::Held => None,
@@ -186,7 +190,11 @@ impl<R: BufRead> InputReader<R> {
         }
 
         // A server ignores an empty request too.
-        Ok(if request.is_empty() { None } else { Some(InputItem::Request(request)) })
+        let Some(name) = request.first_mut() else { return Ok(None) };
+
+        // A program may have put all of `AUTH secret` into the name, which errors repeat.
+        *name = redact_command(name);
+        Ok(Some(InputItem::Request(request)))
     }
 
     fn classify_line(&mut self, mut line: Vec<u8>) -> Result<Option<InputItem>, InputError> {

@@ -18,10 +18,12 @@
 //! A count that is too low gives a valid request. `input` notices the arguments that are left over.
 
 use std::io::{BufRead, Read};
+use std::mem;
 
 use super::input::InputError;
+use crate::base::passwords::REDACTED;
 use crate::client::session::OwnedRequest;
-use crate::command::parse_unsigned;
+use crate::command::{is_secret_command, parse_unsigned, redact_command};
 use crate::tools::backup::{BackupFault, quote};
 
 const CRLF: &[u8] = b"\r\n";
@@ -42,14 +44,22 @@ pub(super) struct RequestReader<'a, R> {
     first_line_number: u64,
     /// The latest line that has been read.
     line_number: u64,
-    /// The memory that the arguments so far take.
+    /// The arguments that have been read.
+    request: OwnedRequest,
+    /// The memory that those arguments take.
     request_bytes: u64,
 }
 
 impl<'a, R: BufRead> RequestReader<'a, R> {
     /// `input` continues after the first line of the request, which has the number `line_number`.
     pub(super) fn new(input: &'a mut R, line_number: u64) -> Self {
-        RequestReader { input, first_line_number: line_number, line_number, request_bytes: 0 }
+        RequestReader {
+            input,
+            first_line_number: line_number,
+            line_number,
+            request: Vec::new(),
+            request_bytes: 0,
+        }
     }
 
     /// Returns the number of the latest line that has been read.
@@ -62,7 +72,6 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
         let count = self.parse_header(first_line, "a number of arguments, such as *3")?;
 
         // Do not reserve room for `count` arguments, which may never arrive.
-        let mut request = Vec::new();
         for _ in 0..count {
             let mut header = Vec::new();
             self.input.take(HEADER_BYTES_MAX).read_until(b'\n', &mut header)?;
@@ -74,14 +83,26 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
                      $5, but is {}",
                     self.first_line_number,
                     self.line_number,
-                    quote(header.trim_ascii_end())
+                    self.quote_input(header.trim_ascii_end())
                 )));
             }
 
             let len = self.parse_header(&header, "a length, such as $5")?;
-            request.push(self.read_argument(len)?);
+            let argument = self.read_argument(len)?;
+            self.request.push(argument);
         }
-        Ok(request)
+        Ok(mem::take(&mut self.request))
+    }
+
+    /// Quotes the `text` that follows the arguments so far, unless it may contain a password.
+    fn quote_input(&self, text: &[u8]) -> String {
+        let mut args: Vec<&[u8]> = self.request.iter().map(Vec::as_slice).collect();
+        args.push(text);
+
+        if !self.request.is_empty() && is_secret_command(&args) {
+            return quote(REDACTED.as_bytes());
+        }
+        quote(&redact_command(text))
     }
 
     /// Returns the number in the current `line`, which begins with `*` or `$`.
@@ -97,7 +118,7 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
 
         let Some(number) = parse_unsigned(digits) else {
             let line_number = self.line_number;
-            let found = quote(content);
+            let found = self.quote_input(content);
             return Err(damage(format!("line {line_number} should be {expected}, but is {found}")));
         };
         if line_end != CRLF {
@@ -132,7 +153,7 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
                 "the length {len} in line {header_line} does not match the argument that begins \
                  with {}. A length counts bytes, not characters, and leaves out the CR LF that \
                  must follow the argument",
-                quote(&bytes)
+                self.quote_input(&bytes)
             )));
         }
 

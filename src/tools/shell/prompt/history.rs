@@ -15,7 +15,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use crate::base::platform;
-use crate::command::{find_command, suggest_command};
+use crate::command::{find_command, is_secret_command};
 
 /// The environment variable that names the file.
 const FILE_VARIABLE: &str = "KVSTORE_HISTORY_FILE";
@@ -56,7 +56,7 @@ impl LineHistory {
     /// Returns whether it was recorded.
     pub(super) fn add(&mut self, line: &[u8]) -> bool {
         let is_repeat = self.entries.back().is_some_and(|newest| newest == line);
-        if line.trim_ascii().is_empty() || is_repeat || may_contain_password(line) {
+        if line.trim_ascii().is_empty() || is_repeat || is_secret_command(&[line]) {
             return false;
         }
 
@@ -76,31 +76,6 @@ impl LineHistory {
             query.is_empty()
                 || entry.windows(query.len()).any(|part| part.eq_ignore_ascii_case(query))
         })
-    }
-}
-
-/// Returns the runs of letters and digits in a line, in upper case. Unlike the tokenizer, this also
-/// works for a line with an unclosed quote, and for a comment.
-fn words(line: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    line.split(|byte| !byte.is_ascii_alphanumeric())
-        .filter(|word| !word.is_empty())
-        .map(<[u8]>::to_ascii_uppercase)
-}
-
-/// Returns whether a line is a command that can carry a password, here or in Redis. A misspelled
-/// name counts too, because `AUHT secret` reveals as much as `AUTH secret`.
-fn may_contain_password(line: &[u8]) -> bool {
-    let mut words = words(line);
-    let Some(name) = words.next() else { return false };
-    let name = suggest_command(&name, &[]).map_or(name.as_slice(), str::as_bytes);
-
-    match name {
-        b"AUTH" | b"ACL" | b"MIGRATE" | b"SENTINEL" => true,
-        // `HELLO 3` is harmless, but `HELLO 3 AUTH user password` is not.
-        b"HELLO" => words.nth(1).is_some(),
-        // Several settings of Redis are secret, such as `requirepass` and `masterauth`.
-        b"CONFIG" => words.next().is_some_and(|word| word != b"GET" && word != b"RESETSTAT"),
-        _ => false,
     }
 }
 
