@@ -169,6 +169,27 @@ fn a_node_that_rejoins_with_a_new_id_each_time_does_not_fill_the_membership() {
     assert!(refusal.contains("64 members"), "{refusal}");
 }
 
+/// A server soon promotes a learner that is up to date, so a test of whole servers would hardly
+/// notice that a voter had lost its vote. But until then, a smaller majority would commit entries.
+#[test]
+fn a_member_that_moves_to_a_new_address_keeps_its_role() {
+    const LEARNER: u64 = 4;
+    let mut cluster = Cluster::with_leader(3);
+
+    // The learner joins first. Then it moves, as do a follower and the leader.
+    for (step, id) in [LEARNER, LEARNER, 2, 1].into_iter().enumerate() {
+        let address = format!("host{step}:8080");
+        cluster.change_members(1, &MemberChange::Join { id, address: address.clone() }).unwrap();
+        cluster.replicate(1, &[2, 3]);
+
+        for node in 1..=3 {
+            let members = cluster.node(node).members();
+            assert_eq!(members.nodes[&id].address, address);
+            assert_eq!(members.voters().collect::<Vec<_>>(), [1, 2, 3], "{id} is at {address}");
+        }
+    }
+}
+
 /// Has node 1, the only voter, add a learner and commit that change.
 fn join(cluster: &mut Cluster, id: u64, address: &str) -> Result<(), String> {
     cluster.change_members(1, &MemberChange::Join { id, address: address.into() })?;
