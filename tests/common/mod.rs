@@ -38,6 +38,7 @@ pub mod disk;
 pub mod excerpts;
 mod files;
 pub mod http;
+pub mod key_positions;
 mod literals;
 mod macros;
 mod measure;

@@ -4,10 +4,11 @@
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::store::databases::stored_key;
 
+use crate::common::key_positions::requests_with_key;
 use crate::common::{
     FAST_ELECTIONS, Node, PATIENT_REQUESTS, RaftCluster, Server, WAIT_TIMEOUT,
     assert_lacks_message, assert_like, encode_pipeline, export, http, put_all, put_keys, run,
-    start_in_memory, test_cases, wait_until, wait_until_ready,
+    start_and_connect, start_in_memory, test_cases, wait_until, wait_until_ready,
 };
 
 #[test]
@@ -229,6 +230,23 @@ fn a_scan_for_another_type_does_not_find_the_empty_key() {
     );
 }
 
+/// A key that missed its prefix would be looked up in database 0, which is empty.
+#[test]
+fn a_key_stays_in_its_database_in_any_position() {
+    let (_reference, mut expected) = start_and_connect(&[]);
+    let (server, mut one) = start_and_connect(&[]);
+    one.check("SELECT 1 -> +OK");
+
+    for request in requests_with_key("key", "new") {
+        let steps = format!(
+            "MSET key a other1 b other2 c; {}; MGET key other1 other2; UNWATCH",
+            request.text
+        );
+        assert_eq!(one.query(&steps), expected.query(&steps), "{}", request.text);
+    }
+    server.connect().check("DBSIZE -> :0");
+}
+
 /// The store keeps `name` of database 1 under a prefix, which a client of database 0 can type too.
 #[test]
 fn no_key_of_database_0_reaches_another_database() {
@@ -248,8 +266,10 @@ fn no_key_of_database_0_reaches_another_database() {
     assert_eq!(http::get(&server, &format!("/keys/{encoded_key}")).text(), "Bobby");
 
     let mut lines = server.connect();
-    lines.send([b"DELETE ", key, b"\n"].concat());
-    assert_like(lines.read_line(), "…use RESP or HTTP…");
+    for (before, after) in [("DELETE ", ""), ("DEL ", " a b"), ("DEL a ", " b"), ("DEL a b ", "")] {
+        lines.send([before.as_bytes(), key, after.as_bytes(), b"\n"].concat());
+        assert_like(lines.read_line(), "…use RESP or HTTP…");
+    }
 
     zero.check("DBSIZE; FLUSHDB; DBSIZE -> :1; +OK; :0");
     one.check("GET name; DBSIZE -> 'Ann'; :1");

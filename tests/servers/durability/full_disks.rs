@@ -8,9 +8,12 @@ use std::collections::HashMap;
 use std::fs;
 use std::time::Instant;
 
+use kvstore::command::find_command;
+
 use super::sample_data::{
     expect_recovery, parse_write_number, put_when_writable, store_sample_keys,
 };
+use crate::common::key_positions::requests_with_key;
 use crate::common::{
     ChildGuard, MIB, Node, RawConnection, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, disk,
     encode_pipeline, have_strace_for_running_processes, http, is_like, kvstore, own_keys, put_all,
@@ -64,6 +67,24 @@ fn a_full_disk_refuses_writes_and_serves_reads_until_space_is_freed() {
     server.connect().check("GET k; STRLEN key0 -> 'v'; :0");
     for number in 1..failed {
         server.connect().check(&format!("STRLEN key{number} -> :{VALUE_BYTES}"));
+    }
+}
+
+/// A restart may lose the value of the write that has failed, so no reply may show it.
+#[test]
+fn a_key_that_is_in_doubt_is_refused_in_any_position() {
+    let node = Node::small_disk().start();
+    let mut connection = node.connect();
+    connection.check("MSET other1 v other2 v -> +OK");
+    let failed = write_until_full(node.connect(), 10_000).number;
+    connection.check("EXISTS other1 key0 other2 -> :3");
+
+    let mut requests = requests_with_key(&format!("key{failed}"), "v");
+    requests.retain(|request| find_command(request.command.as_bytes()).unwrap().is_read_only());
+
+    for request in requests {
+        let reply = connection.query(&request.text);
+        assert!(reply.contains("read-only: "), "{} -> {reply:.200}", request.text);
     }
 }
 

@@ -10,8 +10,9 @@ use kvstore::client::encode_request;
 use kvstore::random::Random;
 use kvstore::store::digest::{key_hash, shard_of};
 
+use crate::common::key_positions::requests_with_key;
 use crate::common::{
-    MIB, Node, RawConnection, Server, WAIT_TIMEOUT, assert_like, http, resident_bytes,
+    MIB, Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT, assert_like, http, resident_bytes,
     serve_in_process, start_and_connect,
 };
 
@@ -29,6 +30,17 @@ fn keys_have_1_to_65536_bytes() {
         format!("GET {longest}\nGET {longest}k\nPUT  v\nPING\n"),
         format!("v\nERROR {TOO_LONG}\nERROR key is empty\nPONG\n"),
     );
+}
+
+#[test]
+fn a_key_that_is_too_long_is_refused_in_any_position() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    for request in requests_with_key(&"k".repeat(65_537), "v") {
+        let reply = connection.query(&request.text);
+        assert!(reply.contains("key too long"), "{:.100} -> {reply}", request.text);
+    }
+    connection.check("KEYS k* -> []");
 }
 
 #[test]
@@ -115,6 +127,33 @@ fn the_deletes_of_a_transaction_must_fit_in_one_log_frame() {
         "MULTI; FLUSHALL; EXEC    -> +OK; +QUEUED; {TOO_MANY}
          DBSIZE; FLUSHALL; DBSIZE -> :2048; +OK; :0"
     ));
+}
+
+/// Each request has three values, of which any two would fit.
+#[test]
+fn all_values_of_a_request_count_towards_the_memory_limit() {
+    const LIMIT: &str = "--max-memory=10000";
+    let alone = Node::memory().with(&[LIMIT]).start();
+    let timeout = format!("--election-timeout={}", WAIT_TIMEOUT.as_millis());
+    let cluster = RaftCluster::start_together(2, &[LIMIT, &timeout, "--request-timeout=60"]);
+
+    for node in [&alone, &cluster[0], &cluster[1]] {
+        let mut connection = node.connect();
+
+        for (value_bytes, is_refused) in [(4_000, true), (3_000, false)] {
+            let value = "v".repeat(value_bytes);
+            let mut requests = requests_with_key("key", &value);
+            requests.retain(|request| request.text.contains(&value));
+
+            for request in requests {
+                let reply = connection.query(&request.text);
+                assert_eq!(reply.contains("OOM"), is_refused, "{:.100} -> {reply}", request.text);
+
+                let stored = if is_refused { 0 } else { 3 };
+                connection.check(&format!("DBSIZE; FLUSHALL -> :{stored}; +OK"));
+            }
+        }
+    }
 }
 
 /// The data that a node loads from its disk must count against `--max-memory` too.
