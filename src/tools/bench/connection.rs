@@ -30,6 +30,8 @@ pub(super) struct InFlightPipeline {
 pub(super) struct LoadConnection {
     /// The server's address, for error messages.
     address: String,
+    /// The position of that address among the nodes of the target, counted from 0.
+    pub(super) node_index: usize,
     stream: TcpStream,
     /// How long a send or a receive may make no progress.
     timeout: Duration,
@@ -44,13 +46,14 @@ pub(super) struct LoadConnection {
 
 impl LoadConnection {
     /// Takes over the socket of a connected client.
-    pub(super) fn new(client: Client, timeout: Duration) -> Result<Self> {
+    pub(super) fn new(client: Client, node_index: usize, timeout: Duration) -> Result<Self> {
         let address = client.address().into();
         let stream = client.into_socket()?;
         stream.set_nonblocking(true)?;
 
         Ok(LoadConnection {
             address,
+            node_index,
             stream,
             timeout,
             last_activity_at: Instant::now(),

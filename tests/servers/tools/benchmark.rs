@@ -108,6 +108,61 @@ fn a_bench_spreads_over_nodes_and_prints_json() {
     }
 }
 
+/// The rate is so low that even a busy machine keeps up, and no request is left unsent.
+const SIXTY_READS: &str = "--seconds 3 --rounds 1 --rate 20 --keys 10 --reads 100";
+
+/// At this rate, one connection could send every request, and leave the other nodes idle.
+#[test]
+fn a_fixed_rate_bench_gives_each_node_an_equal_share() {
+    let nodes = [(); 3].map(|()| Server::start(&[]));
+    let also = format!("--also {},{}", nodes[1].address(), nodes[2].address());
+
+    run(&mut bench(&nodes[0], &format!("{SIXTY_READS} {also}")), "").success();
+
+    assert_eq!(nodes.each_ref().map(count_reads), [20, 20, 20]);
+}
+
+#[test]
+fn a_fixed_rate_bench_keeps_its_rate_with_fewer_connections_than_nodes() {
+    let nodes = [(); 3].map(|()| Server::start(&[]));
+    let also = format!("--also {} --also {}", nodes[1].address(), nodes[2].address());
+    let options = format!("{SIXTY_READS} --connections 2 {also}");
+
+    run(&mut bench(&nodes[0], &options), "").success();
+
+    assert_eq!(nodes.each_ref().map(count_reads), [30, 30, 0]);
+}
+
+#[test]
+fn a_fixed_rate_bench_sends_the_whole_rate_to_the_server_that_it_compares_with() {
+    let [first, second, compared] = [(); 3].map(|()| Server::start(&[]));
+    let others = format!("--also {} --compare {}", second.address(), compared.address());
+
+    run(&mut bench(&first, &format!("{SIXTY_READS} {others}")), "").success();
+
+    assert_eq!([&first, &second, &compared].map(count_reads), [30, 30, 60]);
+}
+
+/// If the healthy node took over the requests of the stalled one, the latencies would hide the
+/// stall. If it waited for its turn, they would charge it with a stall that it did not have.
+#[test]
+fn a_stalled_node_neither_delays_the_requests_of_another_nor_passes_on_its_own() {
+    const READS_PER_NODE: u64 = 30;
+    const READS_DURING_STALL: u64 = 5;
+
+    let [healthy, stalled] = [(); 2].map(|()| Server::start(&[]));
+    let options = format!("{SIXTY_READS} --connections 2 --also {}", stalled.address());
+    let running = start_bench(&healthy, &options);
+
+    signal(stalled.pid(), "STOP");
+    let goal = u64::min(count_reads(&healthy) + READS_DURING_STALL, READS_PER_NODE);
+    wait_until("the healthy node gets more reads", || count_reads(&healthy) >= goal);
+    signal(stalled.pid(), "CONT");
+
+    Output::wait_for(running).success();
+    assert_eq!([&healthy, &stalled].map(count_reads), [READS_PER_NODE; 2]);
+}
+
 #[test]
 #[ignore = "compares with a real Redis"]
 fn a_bench_compares_with_a_real_redis() {
@@ -177,8 +232,13 @@ fn bench(server: &Server, options: &str) -> Command {
 /// Starts a benchmark, and waits until it has written its keys and has begun to read them.
 fn start_bench(server: &Server, options: &str) -> Child {
     let running = spawn(&mut bench(server, options));
-    wait_until("the load runs", || server.connect().info_number("keyspace_hits") > 10);
+    wait_until("the load runs", || count_reads(server) > 10);
     running
+}
+
+/// Returns how many reads of a benchmark the server has answered. Each of them finds its key.
+fn count_reads(server: &Server) -> u64 {
+    server.connect().info_number("keyspace_hits")
 }
 
 /// Runs a benchmark against a new server, pauses that server once for `stall`, and returns the
