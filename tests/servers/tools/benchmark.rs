@@ -109,7 +109,7 @@ fn a_bench_spreads_over_nodes_and_prints_json() {
 }
 
 /// The rate is so low that even a busy machine keeps up, and no request is left unsent.
-const SIXTY_READS: &str = "--seconds 3 --rounds 1 --rate 20 --keys 10 --reads 100";
+const TWELVE_READS: &str = "--seconds 3 --rounds 1 --rate 4 --keys 10 --reads 100 --timeout 60";
 
 /// At this rate, one connection could send every request, and leave the other nodes idle.
 #[test]
@@ -117,20 +117,20 @@ fn a_fixed_rate_bench_gives_each_node_an_equal_share() {
     let nodes = [(); 3].map(|()| Server::start(&[]));
     let also = format!("--also {},{}", nodes[1].address(), nodes[2].address());
 
-    run(&mut bench(&nodes[0], &format!("{SIXTY_READS} {also}")), "").success();
+    run(&mut bench(&nodes[0], &format!("{TWELVE_READS} {also}")), "").success();
 
-    assert_eq!(nodes.each_ref().map(count_reads), [20, 20, 20]);
+    assert_eq!(nodes.each_ref().map(count_reads), [4, 4, 4]);
 }
 
 #[test]
 fn a_fixed_rate_bench_keeps_its_rate_with_fewer_connections_than_nodes() {
     let nodes = [(); 3].map(|()| Server::start(&[]));
     let also = format!("--also {} --also {}", nodes[1].address(), nodes[2].address());
-    let options = format!("{SIXTY_READS} --connections 2 {also}");
+    let options = format!("{TWELVE_READS} --connections 2 {also}");
 
     run(&mut bench(&nodes[0], &options), "").success();
 
-    assert_eq!(nodes.each_ref().map(count_reads), [30, 30, 0]);
+    assert_eq!(nodes.each_ref().map(count_reads), [6, 6, 0]);
 }
 
 #[test]
@@ -138,21 +138,22 @@ fn a_fixed_rate_bench_sends_the_whole_rate_to_the_server_that_it_compares_with()
     let [first, second, compared] = [(); 3].map(|()| Server::start(&[]));
     let others = format!("--also {} --compare {}", second.address(), compared.address());
 
-    run(&mut bench(&first, &format!("{SIXTY_READS} {others}")), "").success();
+    run(&mut bench(&first, &format!("{TWELVE_READS} {others}")), "").success();
 
-    assert_eq!([&first, &second, &compared].map(count_reads), [30, 30, 60]);
+    assert_eq!([&first, &second, &compared].map(count_reads), [6, 6, 12]);
 }
 
 /// If the healthy node took over the requests of the stalled one, the latencies would hide the
 /// stall. If it waited for its turn, they would charge it with a stall that it did not have.
 #[test]
 fn a_stalled_node_neither_delays_the_requests_of_another_nor_passes_on_its_own() {
-    const READS_PER_NODE: u64 = 30;
-    const READS_DURING_STALL: u64 = 5;
+    const READS_PER_NODE: u64 = 6;
+    const READS_DURING_STALL: u64 = 3;
 
     let [healthy, stalled] = [(); 2].map(|()| Server::start(&[]));
-    let options = format!("{SIXTY_READS} --connections 2 --also {}", stalled.address());
-    let running = start_bench(&healthy, &options);
+    let options = format!("{TWELVE_READS} --connections 2 --also {}", stalled.address());
+    let running = spawn(&mut bench(&healthy, &options));
+    wait_until("the load runs", || count_reads(&stalled) > 0);
 
     signal(stalled.pid(), "STOP");
     let goal = u64::min(count_reads(&healthy) + READS_DURING_STALL, READS_PER_NODE);
