@@ -137,7 +137,7 @@ fn other_sites_cannot_write() {
 fn other_sites_cannot_read() {
     let server = Server::start(&[]);
 
-    for target in ["/", "/status.json", "/keys", "/keys/k", "/metrics", "/nothing"] {
+    for target in ["/", "/status.json", "/keys", "/keys/k", "/previews", "/metrics", "/nothing"] {
         let response = http::fetch(&server, &format!("GET {target} | Origin: http://evil.example"));
 
         assert!(!response.head.to_lowercase().contains("access-control"), "{}", response.head);

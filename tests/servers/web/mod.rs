@@ -1,6 +1,7 @@
 //! The HTTP API, and the web page of a node.
 //!
 //! - Keys can be written, read, deleted and listed, and an error has a reason: `keys.rs`.
+//! - Previews show a node's own records at a small, bounded cost: `previews.rs`.
 //! - A write with a query that the server does not understand changes nothing: `queries.rs`.
 //! - A conditional write never overwrites an update that its client has not seen:
 //!   `conditional_writes.rs`.
@@ -38,6 +39,7 @@ mod page_late_responses;
 mod page_safeguards;
 mod page_status;
 mod peers;
+mod previews;
 mod queries;
 mod requests;
 mod responses;

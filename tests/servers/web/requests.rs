@@ -1,5 +1,7 @@
 //! Requests that the tests of several files send. Those for a value all use the key `k`.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::common::http::{self, Response};
@@ -47,4 +49,11 @@ pub fn long_poll(connection: &mut RawConnection, etag: &str, seconds: u64) -> Re
 /// Reads `/status.json` on an open connection, which leaves the number of connections unchanged.
 pub fn read_status(connection: &mut RawConnection) -> Value {
     http::request(connection, "GET /status.json").json()
+}
+
+/// Returns the metrics that count the requests of clients, by their names in `/status.json`.
+pub fn read_client_counters(connection: &mut RawConnection) -> BTreeMap<&'static str, u64> {
+    let status = read_status(connection);
+    let names = ["commands_processed_total", "keyspace_hits_total", "keyspace_misses_total"];
+    names.map(|name| (name, status[name].as_u64().expect("the counter is a number"))).into()
 }

@@ -35,6 +35,8 @@ const TARGETS: &[&str] = &[
     "/keys/k | Connection: close",
     "/keys/k | Content-Length: invalid",
     "/records/k",
+    "/previews?key=k&prefix=",
+    "/previews?unknown",
     "/links/PEER/unknown",
     "/nodes/PEER/readyz",
     "/nodes/PEER/keys/k",
