@@ -18,6 +18,7 @@
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
+//! - An open page sends few and small requests, however large the data is: `page_costs.rs`.
 //!
 //! `requests.rs` has the requests that several of these files send, and `counter.rs` lets two
 //! clients compete for one key. The tests of the page need a browser, so they are `#[ignore]`d.
@@ -33,6 +34,7 @@ mod keep_alive;
 mod keys;
 mod long_polls;
 mod page;
+mod page_costs;
 mod page_display;
 mod page_experiments;
 mod page_late_responses;
