@@ -23,7 +23,7 @@
 //! | the reply | records its dependency with | once the disk has failed |
 //! |---|---|---|
 //! | shows certain keys, as for `GET` | `depend_on_keys` | It is sent, unless the last write to one of these keys may be lost. |
-//! | is a listing, a count or `/records` | `depend_on_listing` | It is sent, although a restart may undo what it shows. |
+//! | is a listing, a count, `/records` or `/previews` | `depend_on_listing` | It is sent, although a restart may undo what it shows. |
 //! | is any other, such as that of a write | `depend_on` | It is sent only if the log had reached the position. |
 
 use std::mem;

@@ -31,7 +31,7 @@ use super::keys::record_json;
 use super::proxy::RESPONSE_BYTES_MAX;
 use super::{http_error, json, url};
 use crate::base::error::Result;
-use crate::base::key_prefix::{split_stored_key, stored_key};
+use crate::base::key_prefix::stored_key;
 use crate::node::{ConnectionState, Node, cluster_time_ms};
 
 /// The most keys that a request may name, which is a whole page of the table.
@@ -45,10 +45,6 @@ const LISTED_KEYS_MAX: usize = 1_000;
 
 /// The limit on the combined length of those keys.
 const LISTED_BYTES_MAX: usize = 384 * 1024;
-
-/// The most tombstones, expired values and keys of other databases that a listing passes over.
-/// Skipping this many takes about a millisecond.
-const SKIPPED_RECORDS_MAX: usize = 10_000;
 
 // The response must pass through the proxy. A byte of a key takes up to three bytes in a path, and
 // the other half leaves ample room for the records and the punctuation.
@@ -75,7 +71,7 @@ pub(super) fn handle_previews(
 
     let mut paths = None;
     if let Some(prefix) = &query.prefix
-        && let Some(mut keys) = list_own_keys(node, now_ms, state)
+        && let Some(mut keys) = node.inspect_keys(LISTED_KEYS_MAX, LISTED_BYTES_MAX, now_ms, state)
     {
         keys.retain(|key| key.starts_with(prefix));
         paths = Some(json::array(keys.iter().map(|key| json::string(url::key_path(key)))));
@@ -86,37 +82,6 @@ pub(super) fn handle_previews(
         ("now_ms", now_ms.to_string()),
         ("paths", json::or_null(paths)),
     ]))
-}
-
-/// Returns all keys of database 0 that have a value in this node's own store, or `None` if that
-/// exceeds a limit. The page would take a partial list to mean that the other keys are missing.
-fn list_own_keys(node: &Node, now_ms: u64, state: &mut ConnectionState) -> Option<Vec<Vec<u8>>> {
-    state.effect_mut().record_read();
-
-    let mut keys = Vec::new();
-    let mut bytes = 0;
-    let mut skipped = 0;
-    let mut cursor = 0;
-    loop {
-        let step = node.store.scan_step(Some(0), cursor, LISTED_KEYS_MAX, now_ms);
-        state.marks.depend_on_listing(step.chunk.position);
-        skipped += step.skipped_entries;
-
-        for (_cursor, key) in &step.chunk.keys {
-            let (_database, user_key) = split_stored_key(key);
-            bytes += user_key.len();
-            keys.push(user_key.to_vec());
-        }
-        if keys.len() > LISTED_KEYS_MAX || bytes > LISTED_BYTES_MAX || skipped > SKIPPED_RECORDS_MAX
-        {
-            return None;
-        }
-
-        cursor = step.chunk.next;
-        if cursor == 0 {
-            return Some(keys);
-        }
-    }
 }
 
 /// The parameters of `GET /previews`.
@@ -153,28 +118,5 @@ impl PreviewQuery {
             return Err(http_error("400", &message));
         }
         Ok(parsed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::command::operation::{Expiry, Operation};
-    use crate::config::Configuration;
-
-    /// A Raft node without a leader keeps an expired value for as long as the outage lasts.
-    #[test]
-    fn an_expired_value_is_not_listed_although_it_is_still_stored() {
-        const TTL_MS: i64 = 3_600_000;
-
-        let node = Node::new(Configuration::default());
-        node.serving.open();
-        let mut state = ConnectionState::default();
-        node.execute(&Operation::set(b"k", b"v", Expiry::After(TTL_MS)), &mut state).unwrap();
-
-        let now_ms = cluster_time_ms();
-        let later_ms = now_ms + 2 * TTL_MS as u64;
-        assert_eq!(list_own_keys(&node, now_ms, &mut state).unwrap().len(), 1);
-        assert_eq!(list_own_keys(&node, later_ms, &mut state).unwrap().len(), 0);
     }
 }
