@@ -16,6 +16,9 @@
 //! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
 //! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
+//! - The page's table shows every node's copy of the keys in view: `page_table.rs`.
+//! - The table claims no agreement or difference that it cannot know: `page_histories.rs`.
+//! - The page suits every screen and reader, and its buttons stay in place: `page_layout.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
 //! - An open page sends few and small requests, however large the data is: `page_costs.rs`.
@@ -37,9 +40,12 @@ mod page;
 mod page_costs;
 mod page_display;
 mod page_experiments;
+mod page_histories;
 mod page_late_responses;
+mod page_layout;
 mod page_safeguards;
 mod page_status;
+mod page_table;
 mod peers;
 mod previews;
 mod queries;
