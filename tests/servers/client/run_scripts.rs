@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use crate::common::{
-    Node, Output, Server, folder_with_scripts, free_port, have_open_files, repository, require,
-    run, run_client, spawn, write_script, write_with_mode,
+    Node, Output, Server, folder_with_scripts, free_port, have_open_files, kvstore, repository,
+    require, run, run_client, spawn, write_script, write_with_mode,
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
@@ -48,6 +48,11 @@ fn the_scripts_tell_their_version() {
         let mut script = Command::new(scripts.path().join(name));
         run(script.args(args.split(' ')), "").expect(0, VERSION, "");
     }
+}
+
+#[test]
+fn a_mistyped_verbose_option_is_not_taken_for_the_version_option() {
+    run(&mut kvstore("server 0 -V"), "").expect(2, "", "…'-V'…");
 }
 
 #[test]
