@@ -4,6 +4,8 @@
 #   baseline      the same for a server that replies without doing anything, and both with 500 connections
 #   generators    the same as memory, by redis-benchmark with two threads, valkey-benchmark and kvstore bench,
 #                 and with one processor for the server and another for the load
+#   pinned        SET and GET with one processor for the server and another for redis-benchmark, also the 99th
+#                 percentile and how busy redis-benchmark is. The first rows share the processors, for comparison
 #   profile       processor time, system calls and context switches for a request (perf, as root)
 #   footprint     bytes of memory (RSS) for each key, with values of 64, 24 and 8 bytes
 #   wide          the same as memory with keys that do not exist, with 1 and 500 connections, with values of 1 KiB and 64 KiB
@@ -31,7 +33,7 @@ what=${1:-memory} redis_server=${REDIS_SERVER:-redis-server} benchmark=redis-ben
 case $what in
 memory | versions) rounds=${2:-31} ;;
 durable | raft) rounds=${2:-21} ;;
-baseline | limit | wide | few | log | generators) rounds=${2:-11} ;;
+baseline | limit | wide | few | log | generators | pinned) rounds=${2:-11} ;;
 *) rounds=${2:-5} ;;
 esac
 here=$(CDPATH='' cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.." && pwd)
@@ -258,6 +260,37 @@ generators)
     )
     for pid in "$ours_pid" "$theirs_pid"; do taskset -a -p -c 0 "$pid" >/dev/null; done
     benchmark='taskset -c 1 redis-benchmark' compare_pipelines "a processor each" "$ours" "$theirs"
+    ;;
+pinned)
+    need taskset util-linux
+    taskset -c 0 true && taskset -c 1 true || { echo "this mode needs the processors 0 and 1" >&2; exit 1; }
+    start_kvstore ours
+    start_redis theirs --appendonly no
+    load_both 100000
+
+    # Besides printing the rates, this notes the 99th percentile, which is the seventh column, and the share of the time
+    # in which the generator was running. Near 100 %, a faster server could not show its speed.
+    TIMEFORMAT=%P
+    measure() {
+        { time $benchmark -p "$1" -t "$2" -c "$3" -P "$4" -n "$5" -d "$value_bytes" -r "$keys" --csv \
+            >"$work/csv" 2>&3; } 3>&2 2>>"$work/busy.$1"
+        tr -d '"' <"$work/csv" | awk -F , -v tail="$work/p99.$1" 'NR > 1 { print $1 "," $2; print $7 >>tail }'
+    }
+    # compare_in_detail TITLE CONNECTIONS PIPELINE REQUESTS
+    compare_in_detail() {
+        rm -f "$work"/p99.* "$work"/busy.*
+        compare "$1" "$ours" "$theirs" set,get "$2" "$3" "$4"
+        row "  99th percentile, ms" "" "$(median <"$work/p99.$ours")" "$(median <"$work/p99.$theirs")" 2
+        row "  generator busy, %" "" "$(median <"$work/busy.$ours")" "$(median <"$work/busy.$theirs")"
+    }
+    compare_in_detail "shared, 50 connections" 50 1 40000
+
+    # A new thread inherits this from the thread that starts it.
+    for pid in "$ours_pid" "$theirs_pid"; do taskset -a -p -c 0 "$pid" >/dev/null; done
+    benchmark='taskset -c 1 redis-benchmark'
+    compare_in_detail "pinned, 50 connections" 50 1 40000
+    compare_in_detail "pinned, 500 connections" 500 1 120000
+    compare_in_detail "pinned, pipeline 64" 50 64 800000
     ;;
 profile)
     need perf linux-perf
@@ -557,7 +590,7 @@ OPEN
     done
     ;;
 *)
-    echo "unknown: $what; one of memory, baseline, generators, profile, footprint, wide, few, log, recovery, compaction, replication, versions, durable, raft, rate, load, large, connections" >&2
+    echo "unknown: $what; one of memory, baseline, generators, pinned, profile, footprint, wide, few, log, recovery, compaction, replication, versions, durable, raft, rate, load, large, connections" >&2
     exit 2
     ;;
 esac
