@@ -5,6 +5,7 @@
 //! - The builder and the typed methods do what they say, and errors have a type: `library.rs`.
 //! - A request moves on to the next server, but a write is never executed twice: `failover.rs`.
 //! - A refused request or batch tries every address, and a batch keeps its order: `refusals.rs`.
+//! - Clients that spread their load share the running servers evenly: `spreading.rs`.
 //! - A silent server counts as lost, and a slow one does not: `timeouts.rs`.
 //! - The client stays authenticated, and never shows its password: `passwords.rs`.
 //! - Whenever a connection breaks, its settings survive and its transaction has no effect:
@@ -43,4 +44,5 @@ mod rebuilds;
 mod refusals;
 mod run_scripts;
 mod shell;
+mod spreading;
 mod timeouts;
