@@ -7,13 +7,14 @@ use tempfile::TempDir;
 
 use super::terminal_log::start_server;
 use crate::common::{
-    RawConnection, Server, Terminal, assert_has, assert_lacks_message, folder_with_scripts,
+    RawConnection, Server, Terminal, assert_has, assert_lacks_message, binary, folder_with_scripts,
     free_ports, kvstore, run, run_client, shell_quote, wait_until,
 };
 
 const HOW_TO_STOP: &str = "To stop one node, send it SHUTDOWN from another terminal: ";
 const HOW_TO_RESTART: &str = "If yours has stopped, restart it with the same options; with \
                               --nodes, press Enter in its terminal";
+const NOT_RUN: &str = "That was not run";
 const HOW_TO_SIGN_IN: &str = "In a browser, sign in as the user ";
 const HOW_TO_AUTHENTICATE: &str = "at this prompt, type AUTH <password>";
 
@@ -40,6 +41,80 @@ fn the_advice_stops_one_node_of_a_local_cluster_and_brings_it_back_with_its_data
 
     cluster.type_line("");
     wait_until("the node is back", || run_client(port, "GET name").stdout == "Dylan\n");
+}
+
+/// The user has forgotten the cluster, and takes its terminal for a shell.
+#[test]
+fn text_that_is_typed_at_a_local_cluster_gets_a_hint_and_counts_as_enter() {
+    for options in ["--nodes 2", "--demo --eventual"] {
+        let port = free_ports(3);
+        let temp_dir = TempDir::new().unwrap();
+        let variables = format!("TMPDIR={}", shell_quote(temp_dir.path().display()));
+        let mut cluster = start_server(&variables, &format!("{port} {options}"));
+        cluster.wait_for("Server started on ports");
+
+        for line in ["", "  ", "./run_server.sh 9000"] {
+            run_client(port, "SHUTDOWN").success();
+            cluster.wait_for("To restart it, press Enter");
+            assert_lacks_message(&cluster.shown, "src/tools", NOT_RUN);
+
+            cluster.type_line(line);
+            wait_until("the node is back", || run_client(port, "PING").stdout == "PONG\n");
+        }
+
+        cluster.wait_for(NOT_RUN);
+        cluster.wait_for("stop the cluster with Ctrl-C\n");
+    }
+}
+
+#[test]
+fn a_piped_line_restarts_a_node_without_a_hint() {
+    let port = free_ports(2);
+    let program = shell_quote(binary().display());
+    let mut cluster = Terminal::start(&format!("cat | {program} server {port} --nodes 2"));
+    cluster.wait_for("Server started on ports");
+    run_client(port, "SHUTDOWN").success();
+    cluster.wait_for("To restart it, press Enter");
+
+    cluster.type_line("restart");
+    wait_until("the node is back", || run_client(port, "PING").stdout == "PONG\n");
+
+    // A hint would come before this later line.
+    run_client(port, "SHUTDOWN").success();
+    cluster.wait_for("To restart it, press Enter");
+    assert_lacks_message(&cluster.shown, "src/tools", NOT_RUN);
+}
+
+#[test]
+fn a_second_local_cluster_on_the_same_ports_says_how_to_stop_the_first() {
+    let args = format!("{} --nodes 2", free_ports(2));
+    let mut cluster = start_server("", &args);
+    cluster.wait_for("Server started on ports");
+
+    let output = run(&mut kvstore(format!("server {args}")), "");
+
+    output.expect(1, "", "…is in use…press Ctrl-C in its terminal to stop it, or Enter…");
+}
+
+/// The supervisor ends with its last node, so Enter would reach the shell.
+#[test]
+fn the_exit_of_the_last_node_does_not_advise_enter() {
+    for (options, node_count) in [("--nodes 2", 2), ("--demo --eventual", 3)] {
+        let first_port = free_ports(node_count);
+        let last_port = first_port + node_count - 1;
+        let temp_dir = TempDir::new().unwrap();
+        let variables = format!("TMPDIR={}", shell_quote(temp_dir.path().display()));
+        let mut cluster = start_server(&variables, &format!("{first_port} {options}"));
+        cluster.wait_for("Server started on ports");
+        for port in first_port..last_port {
+            run_client(port, "SHUTDOWN").success();
+            cluster.wait_for(&format!("{port} | stopped (exit status: 0). To restart it"));
+        }
+
+        run_client(last_port, "SHUTDOWN").success();
+
+        assert_has(cluster.finish(), &format!("{last_port} | stopped (exit status: 0)\n"));
+    }
 }
 
 #[test]
