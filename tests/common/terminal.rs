@@ -128,6 +128,13 @@ impl Terminal {
         }
     }
 
+    /// Waits until the program has printed another line.
+    #[track_caller]
+    pub fn wait_for_more(&mut self) {
+        assert_eq!(self.receive_byte(WAIT_TIMEOUT), Ok(()), "fell silent: {:?}", self.shown);
+        self.wait_for("\n");
+    }
+
     /// Waits for the program to exit, and returns all of its output.
     pub fn finish(mut self) -> String {
         loop {
