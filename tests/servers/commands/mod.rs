@@ -9,6 +9,7 @@
 //! - `RENAME` moves a value and its expiry time atomically: `rename.rs`.
 //! - A transaction takes effect completely or not at all: `transactions.rs`.
 //! - `EXEC` aborts if a watched key has changed, and otherwise commits: `watch.rs`.
+//! - Each command and each read is counted, also in a transaction: `statistics.rs`.
 //! - A script is atomic, and returns the same result as in Redis: `scripts.rs`.
 //! - A script that is unsupported or never ends fails with an error: `script_limits.rs`.
 //! - The error of a script names its line: `script_errors.rs`.
@@ -26,5 +27,6 @@ mod rename;
 mod script_errors;
 mod script_limits;
 mod scripts;
+mod statistics;
 mod transactions;
 mod watch;
