@@ -1,6 +1,6 @@
 //! What `INFO` counts for a command: the same inside a transaction as outside, in both modes.
 
-use crate::common::{Node, RaftCluster, WAIT_TIMEOUT};
+use crate::common::{Node, RaftCluster, WAIT_TIMEOUT, start_and_connect};
 
 /// Commands with their hits and misses, if `k` has a value and `nobody` has none.
 const HITS_AND_MISSES: [(&str, u64, u64); 12] = [
@@ -36,5 +36,20 @@ fn a_read_is_a_hit_or_a_miss_also_in_a_transaction_or_a_write() {
                 assert_eq!(connection.info_number("keyspace_misses"), misses, "{requests}");
             }
         }
+    }
+}
+
+#[test]
+fn a_queued_request_counts_as_one_command() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    for request in ["GET k", "PING", "ECHO hello", "DBSIZE", "UNWATCH", "SELECT 0", "INCRBY k x"] {
+        let before = connection.info_number("total_commands_processed");
+
+        connection.pipeline(&format!("MULTI; {request}; EXEC"));
+
+        // The first `INFO` is a command too.
+        let after = connection.info_number("total_commands_processed");
+        assert_eq!(after - before, 4, "{request}");
     }
 }
