@@ -1,5 +1,5 @@
-//! Unusual addresses: a link-local IPv6 address works, and a password in an address is never
-//! printed.
+//! Unusual addresses: a link-local IPv6 address works, so does a `localhost` that does not resolve,
+//! and a password in an address is never printed.
 //!
 //! Redis clients accept URLs such as `redis://user:password@host:port`. This store refuses
 //! them. If its error repeated the address, the password would end up in logs and bug reports.
@@ -10,8 +10,9 @@ use kvstore::client::Client;
 
 use crate::common::network::Network;
 use crate::common::{
-    FAULT_INJECTION, Node, Output, Server, assert_like, binary, kvstore, query, run, run_kvstore,
-    split_args, wait_for_text,
+    FAULT_INJECTION, Node, Output, Server, assert_like, binary, command_from,
+    have_network_namespace, have_privilege, kvstore, query, require, run, run_kvstore, split_args,
+    wait_for_text,
 };
 
 /// Ways to put a password into an address. Each password contains `hunter`.
@@ -22,6 +23,28 @@ const ADDRESSES_WITH_PASSWORDS: [&str; 5] = [
     "redis://localhost:1?password=hunter2",
     "localhost/?password=hunter:1",
 ];
+
+/// A node on 127.0.0.1 advertises `localhost`, even if its user never names that host.
+#[test]
+fn clients_and_peers_reach_localhost_even_if_it_does_not_resolve() {
+    // The mounts and the ports are private to these namespaces, which reach no name server.
+    let isolated = "timeout --signal=KILL 30 unshare -rnmpf --kill-child sh -c";
+    let hide_name = "mount --bind /dev/null /etc/hosts \
+                     && mount --bind /dev/null /etc/nsswitch.conf && ! getent hosts localhost";
+    let mut probe = command_from(format!("{isolated} '{hide_name}'"));
+    require!(have_network_namespace() && have_privilege("hide the name localhost", &mut probe));
+
+    // `$0` is the binary.
+    let steps = "ip link set lo up; \
+                 \"$0\" server 9000 >&2 & \"$0\" server 9001 --peer 127.0.0.1:9000 >&2 & \
+                 until \"$0\" client 127.0.0.1:9000 PEERS | grep -q state=live; \
+                 do sleep 0.1; done; \
+                 until \"$0\" client 127.0.0.1:9000 SET colour blue >&2; do sleep 0.1; done; \
+                 until \"$0\" client localhost:9001 GET colour | grep blue; do sleep 0.1; done";
+    let output = run(command_from(format!("{isolated} '{hide_name}; {steps}'")).arg(binary()), "");
+
+    assert_eq!(output.stdout, "blue\n", "{output:?}");
+}
 
 /// A link-local address such as `fe80::1%peers` is usable only together with the name of its
 /// interface. If A dropped that name from the address that B advertises, it could not dial B.
