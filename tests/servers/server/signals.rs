@@ -216,9 +216,9 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
 }
 
 /// The first process of a container has PID 1. The kernel discards any signal for which such a
-/// process has no handler.
+/// process has no handler. So a stray signal cannot rob such a server of its graceful stop.
 #[test]
-fn sigterm_stops_a_server_that_is_pid_1() {
+fn a_server_that_is_pid_1_survives_sighup_and_stops_on_sigterm() {
     require!(have_pid_namespace());
 
     let mut command = command_from(AS_PID_1);
@@ -229,6 +229,11 @@ fn sigterm_stops_a_server_that_is_pid_1() {
     // Outside its namespace, the server has an ordinary process id.
     let children_path = format!("/proc/{0}/task/{0}/children", unshare.pid());
     let server_pid = fs::read_to_string(children_path).unwrap().trim().parse().unwrap();
+    for name in ["HUP", "QUIT", "USR1"] {
+        signal(server_pid, name);
+        unshare.connect().check("PING -> +PONG");
+    }
+
     signal(server_pid, "TERM");
 
     assert_eq!(unshare.exit_code(), Some(0));
