@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::encode_request;
+use kvstore::config::Limits;
 use tempfile::TempDir;
 
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
@@ -32,6 +33,35 @@ fn a_connection_stays_open_after_a_refused_command_and_a_wrong_password() {
     server
         .connect()
         .check(&format!("GET k; AUTH wrong; AUTH secret -> {NOAUTH}; {WRONGPASS}; +OK"));
+}
+
+/// The shortest request that carries a password is the line `AUTH password`.
+#[test]
+fn a_node_refuses_to_start_only_if_no_client_could_send_a_password() {
+    let longest = "p".repeat(Limits::default().unauthenticated_bytes_max - "AUTH ".len());
+    let too_long = format!("{longest}p");
+
+    for content in [too_long.clone(), format!("{too_long}\n{too_long}q")] {
+        let file = temp_file_with(&content);
+        let output = run(kvstore("server 0 --check --password-file").arg(file.path()), "");
+        output.expect(2, "", "…the password is too long for AUTH…");
+    }
+
+    for (content, usable) in [
+        (longest.clone(), longest.as_str()),
+        (format!("{too_long}\nsecret"), "secret"),
+        (format!("secret\n{too_long}"), "secret"),
+    ] {
+        let file = temp_file_with(&content);
+        let server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
+
+        server.connect().assert_reply(format!("AUTH {usable}\n"), "OK\n");
+        server.wait_for_log("may be unable to send it");
+
+        let mut connection = server.connect();
+        connection.send(format!("AUTH {too_long}\n"));
+        assert_has(connection.read_line(), "ERROR");
+    }
 }
 
 /// While the nodes are restarted one by one, some send the old password and some the new one.
