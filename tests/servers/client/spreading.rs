@@ -6,7 +6,7 @@ use kvstore::client::{Client, ClientBuilder};
 use kvstore::error::Error;
 
 use super::clients::client_command;
-use crate::common::{Server, assert_like, run};
+use crate::common::{Server, assert_like, free_port, run};
 
 /// How many clients a test of the shares connects, one after the other.
 const CLIENT_COUNT: usize = 1_000;
@@ -31,11 +31,13 @@ fn three_servers_get_a_third_each_even_if_one_is_listed_twice() {
 /// In a fixed order of failover, the successor of the dead server would get two thirds.
 #[test]
 fn two_servers_get_half_each_while_the_third_is_down() {
-    let [a, b, mut dead] = start_three_servers();
-    dead.kill();
+    let a = Server::start(&[]);
+    let b = Server::start(&[]);
+    let dead = format!("localhost:{}", free_port());
 
-    assert_even_shares(&spread_over(&[&dead, &a, &b]), &[&a, &b]);
-    assert_even_shares(&spread_over(&[&a, &dead, &b]), &[&a, &b]);
+    for addresses in [[dead.clone(), a.address(), b.address()], [a.address(), dead, b.address()]] {
+        assert_even_shares(&Client::builder().addresses(addresses).spread(true), &[&a, &b]);
+    }
 }
 
 #[test]

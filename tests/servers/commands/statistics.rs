@@ -1,4 +1,4 @@
-//! What `INFO` counts for a command: the same inside a transaction as outside, in both modes.
+//! What `INFO` counts for a command, inside and outside a transaction, in both modes.
 
 use crate::common::{Node, RaftCluster, WAIT_TIMEOUT, start_and_connect};
 

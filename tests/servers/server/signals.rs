@@ -215,8 +215,8 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
     assert_eq!(supervisor.0.wait().unwrap().code(), Some(0));
 }
 
-/// The first process of a container has PID 1. The kernel discards any signal for which such a
-/// process has no handler. So a stray signal cannot rob such a server of its graceful stop.
+/// The first process of a container has PID 1. Once such a server runs, it ignores all but the stop
+/// signals, so that a stray one cannot rob it of its graceful stop.
 #[test]
 fn a_server_that_is_pid_1_survives_sighup_and_stops_on_sigterm() {
     require!(have_pid_namespace());
