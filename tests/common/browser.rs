@@ -244,6 +244,16 @@ impl Browser {
         self.click("#get");
     }
 
+    /// Waits until "Send to node" offers the node at `port`, and chooses it.
+    #[track_caller]
+    pub fn choose_node(&self, port: u16) {
+        let find_option = format!(
+            "[...byId('node-select').options].find(option => option.text.includes('{port}'))?.value"
+        );
+        let id = poll(&find_option, || self.eval(&find_option).as_str().map(String::from));
+        self.click(&format!("#node-select option[value='{id}']"));
+    }
+
     /// Waits until the first entry of the key list is `label`, and clicks it.
     #[track_caller]
     pub fn select_first_key(&self, label: &str) {

@@ -18,6 +18,7 @@
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - The page's table shows every node's copy of the keys in view: `page_table.rs`.
 //! - The table claims no agreement or difference that it cannot know: `page_histories.rs`.
+//! - The words around the table claim only what the page has read: `page_claims.rs`.
 //! - The page suits every screen and reader, and its buttons stay in place: `page_layout.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
@@ -37,6 +38,7 @@ mod keep_alive;
 mod keys;
 mod long_polls;
 mod page;
+mod page_claims;
 mod page_costs;
 mod page_display;
 mod page_experiments;
