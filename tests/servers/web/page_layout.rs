@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::common::browser::Browser;
 use crate::common::{
-    FAULT_INJECTION, Node, Server, assert_has, put_all, start_in_memory, wait_for_text, wait_until,
+    FAULT_INJECTION, Node, RaftCluster, Server, assert_has, put_all, start_in_memory,
+    wait_for_text, wait_until,
 };
 
 const LAPTOP: (u32, u32) = (1366, 768);
@@ -133,19 +134,51 @@ fn no_button_moves_when_keys_come_go_or_differ() {
     assert_eq!(positions_on_each_screen(&browser, "#pager button"), pager_at_first);
 }
 
-/// Returns where on the page the elements that match `selector` are.
+/// The roles and the header change seconds after a cut, while the user aims at something.
+#[test]
+#[ignore = "drives a browser"]
+fn no_row_or_button_moves_when_raft_nodes_are_cut_off() {
+    const TARGETS: &str = "#keys tr, #links button, #experiments button, #editor .row button";
+    // On a phone, the longest role needs one more line.
+    const SCREENS: [(u32, u32); 5] = [(1920, 1080), LAPTOP, (1280, 720), (1024, 768), TABLET];
+
+    let Some(browser) = Browser::start() else { return };
+    let cluster = RaftCluster::start(3, &[FAULT_INJECTION]);
+    cluster.put("name", "Dylan");
+    browser.open(cluster[0].port);
+    browser.wait_for_text("#headline", "All 3 nodes agree on the only key");
+    browser.wait_until("byId('experiments').children.length === 2");
+    let before = SCREENS.map(|screen| positions_on(&browser, screen, TARGETS));
+
+    // After the second cut, there is no leader, so no experiment can start.
+    for (index, state) in [(0, "1 not ready"), (1, "3 not ready")] {
+        cluster[index].set_partitioned(true);
+        browser.wait_for_text("#state", state);
+
+        assert_eq!(
+            SCREENS.map(|screen| positions_on(&browser, screen, TARGETS)),
+            before,
+            "{state}"
+        );
+    }
+    browser.wait_until("document.querySelectorAll('#experiments :disabled').length === 2");
+}
+
 fn positions_on_each_screen(browser: &Browser, selector: &str) -> [Value; 3] {
-    [LAPTOP, TABLET, PHONE].map(|screen| {
-        resize(browser, screen);
-        let positions = browser.run(&format!(
-            "render();
-             return [...document.querySelectorAll('{selector}')]
-               .map(element => element.getBoundingClientRect())
-               .map(({{ x, y }}) => [Math.round(x + scrollX), Math.round(y + scrollY)]);"
-        ));
-        assert_ne!(positions, json!([]));
-        positions
-    })
+    [LAPTOP, TABLET, PHONE].map(|screen| positions_on(browser, screen, selector))
+}
+
+/// Returns where on the page the elements that match `selector` are.
+fn positions_on(browser: &Browser, screen: (u32, u32), selector: &str) -> Value {
+    resize(browser, screen);
+    let positions = browser.run(&format!(
+        "render();
+         return [...document.querySelectorAll('{selector}')]
+           .map(element => element.getBoundingClientRect())
+           .map(({{ x, y }}) => [Math.round(x + scrollX), Math.round(y + scrollY)]);"
+    ));
+    assert_ne!(positions, json!([]));
+    positions
 }
 
 #[test]
