@@ -16,6 +16,7 @@
 //! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
 //! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
+//! - No preview, narrow cell or translator distorts a value: `page_values.rs`.
 //! - Only the user changes the node to which the editor sends: `page_node_choice.rs`.
 //! - The page's table shows every node's copy of the keys in view: `page_table.rs`.
 //! - The table claims no agreement or difference that it cannot know: `page_histories.rs`.
@@ -50,6 +51,7 @@ mod page_node_choice;
 mod page_safeguards;
 mod page_status;
 mod page_table;
+mod page_values;
 mod peers;
 mod previews;
 mod queries;
