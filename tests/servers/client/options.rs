@@ -172,7 +172,8 @@ fn a_prefix_is_plain_bytes_and_only_its_keys_are_deleted() {
         connection.set(format!("{glob_prefix}{number}"), "v");
     }
     // A prefix of this length does not fit into a glob pattern, which has at most 1,024 bytes.
-    let long = "x".repeat(2_000);
+    // Each `*` takes two of those, because it is escaped.
+    let long = "*".repeat(2_000);
     for key in ["ab1 0", "a*", &format!("{long}1"), &format!("{long}2")] {
         connection.set(key, "v");
     }
