@@ -97,10 +97,7 @@ fn the_readme_leads_to_the_same_code_as_each_section() {
         let source = row.split(" | ").nth(2).unwrap();
         let (name, file) = source.trim_matches(['[', ')']).split_once("](src/").unwrap();
 
-        let file_link = format!("[`{file}`]");
-        let is_module = name.trim_matches('`') == file;
-        let expected = if is_module { file_link } else { format!("{name} in {file_link}") };
-        assert_has(section.replace('\n', " "), &expected);
+        assert_has(section.replace('\n', " "), &format!("{name} in [`{file}`]"));
     }
 }
 
