@@ -5,8 +5,8 @@ use serde_json::json;
 
 use crate::common::browser::Browser;
 use crate::common::{
-    FAULT_INJECTION, Node, Server, assert_has, free_port, start_in_memory, start_linked,
-    wait_for_text,
+    FAULT_INJECTION, Node, RaftCluster, Server, assert_has, free_port, poll, start_in_memory,
+    start_linked, wait_for_text,
 };
 
 /// An expression for the values on the inspector's cards, in alphabetical order.
@@ -89,6 +89,53 @@ fn a_seed_that_has_never_answered_is_named_but_has_no_column() {
 
 #[test]
 #[ignore = "drives a browser"]
+fn a_seed_that_refuses_is_not_said_to_be_missing() {
+    let Some(browser) = Browser::start() else { return };
+    let stranger = Server::start(&["--cluster", "other"]);
+    let server = Server::start(&["--peer", &format!("localhost:{}", stranger.port)]);
+
+    browser.open(server.port);
+    browser.wait_until("byId('alerts').textContent.includes('belongs to cluster')");
+
+    assert_eq!(browser.text("#hint"), "This node has no peers.");
+}
+
+/// While writes go on, the node that was polled first has the lowest applied index.
+#[test]
+#[ignore = "drives a browser"]
+fn a_raft_node_is_named_as_behind_only_if_it_is_cut_off_from_the_leader() {
+    /// Edits the page's model, and returns the headlines. Returns null while there is an election.
+    const HEADLINES: &str = "
+        const leader = findLeader();
+        if (leader === undefined || !areAllLinksLive()) {
+          return null;
+        }
+
+        const follower = nodes.find(node => node !== leader);
+        const headlineIfLowest = lowest => {
+          for (const node of nodes) {
+            node.status.raft_applied_index = node === lowest ? 10 : 20;
+          }
+          return describeNodesBehind().replace(nameOf(follower), 'The follower');
+        };
+
+        const whileLinked = [leader, follower].map(headlineIfLowest);
+        follower.status.cut_peers = [idOf(leader)];
+        return [...whileLinked, ...[leader, follower].map(headlineIfLowest)];";
+
+    let Some(browser) = Browser::start() else { return };
+    let cluster = RaftCluster::start(3, &[]);
+    browser.open(cluster[0].port);
+    browser.wait_until("reachableNodes().length === 3");
+
+    let headlines = poll("there is a leader", || browser.run(HEADLINES).as_array().cloned());
+
+    let unnamed = "A node is behind";
+    assert_eq!(headlines, [unnamed, unnamed, unnamed, "The follower is behind"]);
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn nothing_is_said_of_every_node_while_one_is_not_ready_or_down() {
     let Some(browser) = Browser::start() else { return };
     let [here, mut there] = start_in_memory::<2>(&[]);
@@ -131,6 +178,22 @@ fn in_a_cluster_no_such_key_names_its_node() {
         let message = wait_for_text("no such key", || browser.text("#editor-message"));
         assert_eq!(message, format!("no such key on {}", node.port));
     }
+
+    // Until its first poll has ended, the page does not know that there are other nodes.
+    let hold_polls = "
+        const send = window.fetch;
+        window.gate = Promise.withResolvers();
+        window.fetch = (url, options) => {
+          const isPoll = url.endsWith('/status.json');
+          return isPoll ? gate.promise.then(() => send(url)) : send(url, options);
+        };";
+    browser.devtools("Page.addScriptToEvaluateOnNewDocument", &json!({ "source": hold_polls }));
+    browser.open_at(&format!("http://127.0.0.1:{}/#missing", nodes[1].port));
+    browser.wait_until("!byId('editor-message').textContent.startsWith('Reading')");
+    browser.run("gate.resolve()");
+
+    let message = wait_for_text("no such key", || browser.text("#editor-message"));
+    assert_eq!(message, format!("no such key on {}", nodes[1].port));
 }
 
 /// Without the password, a client would be refused, and so would a second node.
