@@ -9,10 +9,11 @@ use crate::common::{assert_has, start_and_connect, wait_for_text};
 /// How much of a value the table shows.
 const PREVIEW_BYTES: usize = 64;
 
-/// An escape at the end would say that the value has a stray character there.
+/// An escape at the end would say that the value has a stray character there. Characters that are
+/// stray wherever the value ends must still be shown.
 #[test]
 #[ignore = "drives a browser"]
-fn a_preview_has_no_escape_where_it_is_cut() {
+fn a_preview_neither_adds_nor_hides_an_escape_where_it_is_cut() {
     let Some(browser) = Browser::start() else { return };
     let (server, mut connection) = start_and_connect(&[]);
 
@@ -22,6 +23,10 @@ fn a_preview_has_no_escape_where_it_is_cut() {
         ("two   ", "words", "two …"),
         ("👩\u{200d}", "🔬", "👩 …"),
         ("می\u{200c}", "خواهم", "می …"),
+        ("❤\u{fe0f}\u{200d}", "🔥", "❤\u{fe0f} …"),
+        ("line\n  ", "indented", r"line\n   …"),
+        ("stray\u{200b}", "more", r"stray\xe2\x80\x8b …"),
+        ("stray\u{200d}\u{200d}", "more", r"stray\xe2\x80\x8d\xe2\x80\x8d …"),
         ("stray ", "", r"stray\x20"),
         ("stray\u{200d}", "", r"stray\xe2\x80\x8d"),
     ];
@@ -29,12 +34,19 @@ fn a_preview_has_no_escape_where_it_is_cut() {
         let padding = "x".repeat(PREVIEW_BYTES - end.len());
         connection.set(format!("key{index}"), format!("{padding}{end}{rest}"));
     }
+    connection.set("blank", format!("{}hello", " ".repeat(PREVIEW_BYTES)));
     browser.open(server.port);
     browser.set_viewport(1366, 768);
 
+    let only_spaces = format!(r"\x20{}…", " ".repeat(PREVIEW_BYTES));
+    assert_eq!(wait_for_text("…", || browser.text("#keys [data-key=blank] code")), only_spaces);
+
     for (index, (_, _, shown)) in cases.iter().enumerate() {
-        let cell = format!("#keys [data-key=key{index}] code");
-        let preview = wait_for_text("xxx", || browser.text(&cell));
+        // The page reads only the rows that are in view.
+        let row = format!("#keys [data-key=key{index}]");
+        browser.run(&format!("document.querySelector('{row}').scrollIntoView()"));
+
+        let preview = wait_for_text("xxx", || browser.text(&format!("{row} code")));
         assert_eq!(preview.trim_start_matches('x'), *shown);
     }
 }
