@@ -81,6 +81,47 @@ fn a_narrow_cell_shows_the_start_of_a_value_in_either_direction() {
     assert_eq!(browser.run(FIRST_LETTERS), json!([expected, expected, expected]));
 }
 
+/// A browser takes a text's direction from its first letter, wherever that is.
+#[test]
+#[ignore = "drives a browser"]
+fn a_right_to_left_word_reverses_neither_a_list_nor_an_escape() {
+    /// Defines a function that tells whether `pair` is drawn from left to right in an element.
+    const IS_IN_ORDER: &str = "
+        window.isInOrder = (selector, pair) => {
+          const element = document.querySelector(selector);
+          const texts = [element, ...element.children].flatMap(parent => [...parent.childNodes]);
+          const text = texts.find(child => child.data?.includes(pair));
+          const [first, second] = [0, 1].map(offset => {
+            const range = new Range();
+            range.setStart(text, text.data.indexOf(pair) + offset);
+            range.setEnd(text, range.startOffset + 1);
+            return range.getBoundingClientRect().left;
+          });
+          return first < second;
+        };";
+
+    let Some(browser) = Browser::start() else { return };
+    let (server, mut connection) = start_and_connect(&[]);
+    browser.open(server.port);
+    browser.set_viewport(1366, 768);
+    browser.run(IS_IN_ORDER);
+
+    // Each case has a text that is both the key and the value, and two characters of its display.
+    for (text, pair) in [("[1,2,\"שלום\"]", "[1"), ("שלום\rעולם", r"\r")] {
+        connection.set(text, text);
+        browser.select_first_key(&text.replace('\r', r"\r"));
+
+        for selector in ["#keys button span", "#keys code", "#records pre"] {
+            wait_for_text(pair, || browser.text(selector));
+            let is_in_order = browser.eval(&format!("isInOrder({selector:?}, {pair:?})"));
+            assert_eq!(is_in_order, true, "{text:?} in {selector}");
+        }
+        assert_eq!(browser.eval("document.querySelector('#editor :dir(rtl)')"), json!(null));
+
+        connection.check("FLUSHALL -> +OK");
+    }
+}
+
 /// A key that is listed as "couleur" could not be read by that name. No translator runs here: the
 /// browser tells which texts it would offer to one.
 #[test]
