@@ -20,6 +20,7 @@ mod request;
 mod response;
 
 pub use request::{HttpRequest, Parser};
+pub(crate) use response::AwaitedChange;
 pub use response::{CONTINUE, HttpResponse, content_type};
 
 /// Whether `bytes` start with a `HEAD` request. No response to it may have a body, so the server
