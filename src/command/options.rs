@@ -53,7 +53,7 @@ pub(super) fn parse_set(args: Args<'_>) -> Result<Action<'_>> {
     let value = validate_value(args.get(2))?;
 
     let mut must_exist = None;
-    let mut returns = ResultKind::OkOrNull;
+    let mut answer = ResultKind::OkOrNull;
     let mut keeps_ttl = false;
     let mut format_and_time = None;
 
@@ -81,7 +81,7 @@ pub(super) fn parse_set(args: Args<'_>) -> Result<Action<'_>> {
             b"NX" if must_exist != Some(true) => must_exist = Some(false),
             b"XX" if must_exist != Some(false) => must_exist = Some(true),
             b"KEEPTTL" if format_and_time.is_none() => keeps_ttl = true,
-            b"GET" => returns = ResultKind::OldValue,
+            b"GET" => answer = ResultKind::OldValue,
             // A valid option that conflicts with an earlier one.
             b"NX" | b"XX" | b"KEEPTTL" => return Err(syntax_error()),
             _ => return Err(unsupported_option(b"SET", option)),
@@ -94,7 +94,7 @@ pub(super) fn parse_set(args: Args<'_>) -> Result<Action<'_>> {
         None if keeps_ttl => Expiry::Keep,
         None => Expiry::Never,
     };
-    Ok(Action::Set { value, expiry, must_exist, answer: returns })
+    Ok(Action::Set { value, expiry, must_exist, answer })
 }
 
 /// Parses `SETEX key time value` or `PSETEX`.
@@ -109,11 +109,11 @@ pub(super) fn parse_setex(args: Args<'_>, format: TimeFormat) -> Result<Action<'
 /// As for `SET`, different options conflict. If one option is repeated, its last occurrence wins.
 pub(super) fn parse_getex(args: Args<'_>) -> Result<Action<'_>> {
     let options = args.skip(2);
-    let returns = ResultKind::OldValue;
+    let answer = ResultKind::OldValue;
 
     if options.iter().all(|option| option.eq_ignore_ascii_case(b"PERSIST")) {
         let condition = ExpiryCondition::IfSet;
-        return Ok(Action::SetExpiry { expiry: Expiry::Never, only: condition, answer: returns });
+        return Ok(Action::SetExpiry { expiry: Expiry::Never, only: condition, answer });
     }
 
     let name = options.get(0).to_ascii_uppercase();
@@ -126,7 +126,7 @@ pub(super) fn parse_getex(args: Args<'_>) -> Result<Action<'_>> {
 
     let last_time = options.get(options.len() - 1);
     let expiry = parse_positive_expiry(last_time, format, args.get(0))?;
-    Ok(Action::SetExpiry { expiry, only: ExpiryCondition::Always, answer: returns })
+    Ok(Action::SetExpiry { expiry, only: ExpiryCondition::Always, answer })
 }
 
 /// Parses `EXPIRE key time [NX|XX|GT|LT]`, `PEXPIRE`, `EXPIREAT` or `PEXPIREAT`. The time may be in
