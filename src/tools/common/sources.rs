@@ -42,7 +42,7 @@ impl KeySources {
         if is_sharded(&server_info) {
             sources.add_masters(seed)?;
         } else {
-            sources.gaps.extend(check_replica_is_synced(&mut seed.client)?);
+            sources.gaps.extend(find_replica_gap(&mut seed.client)?);
             sources.servers.push(seed);
         }
         Ok(sources)
@@ -53,7 +53,7 @@ impl KeySources {
         let mut gaps = std::mem::take(&mut self.gaps);
 
         for server in &mut self.servers {
-            if let Some(gap) = server.check_after_scan()?
+            if let Some(gap) = server.find_gap_after_scan()?
                 && !gaps.contains(&gap)
             {
                 gaps.push(gap);
@@ -123,13 +123,13 @@ impl KeySource {
         Ok(server)
     }
 
-    fn check_after_scan(&mut self) -> Result<Option<String>> {
+    fn find_gap_after_scan(&mut self) -> Result<Option<String>> {
         if let Some(gap) = self.restart_detector.find_scan_gap(&mut self.client)? {
             return Ok(Some(gap.into()));
         }
 
         let Some(before) = &self.master else {
-            return check_replica_is_synced(&mut self.client);
+            return find_replica_gap(&mut self.client);
         };
 
         let after = describe_self(&mut self.client)?;
@@ -144,7 +144,7 @@ impl KeySource {
 
 /// Returns a gap if the server is a Redis replica without a working link to its master. Such a
 /// replica serves reads from whatever it has, which may be nothing at all.
-fn check_replica_is_synced(client: &mut Client) -> Result<Option<String>> {
+fn find_replica_gap(client: &mut Client) -> Result<Option<String>> {
     let replication = info(client, "replication")?;
     if info_field(&replication, "master_link_status").is_none_or(|status| status == "up") {
         return Ok(None);
