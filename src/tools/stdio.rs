@@ -5,11 +5,16 @@
 //! reader is slow, a write fails with `WouldBlock`, although nothing is wrong. Changing the setting
 //! back could break that other program, so these streams pause and try again instead.
 //!
+//! [`print()`] and [`print_stderr`] write to these streams in place of `print!` and `eprintln!`.
+//!
 //! This is public only because the `kvstore` program is a separate crate. It is not for others.
 
 use std::io::{self, BufRead, ErrorKind, Read, Stderr, StdinLock, StdoutLock, Write};
 use std::thread;
 use std::time::Duration;
+
+use crate::base::error::Result;
+use crate::client::failure::escape_control_chars;
 
 /// The first pause is short, so that a busy pipe stays fast. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_micros(100);
@@ -34,6 +39,21 @@ pub fn stdout() -> Blocking<StdoutLock<'static>> {
 /// Returns standard error.
 pub fn stderr() -> Blocking<Stderr> {
     Blocking(io::stderr())
+}
+
+/// Writes text to standard output and flushes it. If the output is closed, as after `| head`, this
+/// returns an error where `print!` would panic.
+pub fn print(text: &str) -> Result<()> {
+    let mut output = stdout();
+    output.write_all(text.as_bytes())?;
+    output.flush()?;
+    Ok(())
+}
+
+/// Writes a line to standard error, with its control characters escaped. If standard error is
+/// closed, this does nothing where `eprintln!` would panic.
+pub fn print_stderr(text: &str) {
+    let _ = writeln!(stderr(), "{}", escape_control_chars(text));
 }
 
 impl<S: Read> Read for Blocking<S> {
