@@ -1,20 +1,4 @@
-//! Planted bugs: one patch for each safety rule, with the name of the test that must catch it.
-//!
-//! Suppose that a node must fsync before it replies, and that the test of this rule calls fsync
-//! itself, in a helper. The test then passes whatever the server does. The only way to find out is
-//! to break the rule in the server's own code, and to see the test fail. A switch for that in
-//! `src/` would put a wrong rule beside the right one, where a reader has to tell them apart. So
-//! each bug is a patch in one of the folders here, and has three parts:
-//!
-//! 1. A description, which states the rule that the patch breaks.
-//! 2. A line `Test: TARGET NAME`. The target is `lib` for a unit test, and otherwise an integration
-//!    test such as `servers`. The name is the test's full path. The test must be quick and
-//!    deterministic, and must exist for this rule: one that fails by accident may stop doing so.
-//! 3. The output of `git diff --unified=0`. Without context, it survives edits to nearby lines. Its
-//!    line numbers may be outdated, but the lines that it replaces must be unique in their file.
-//!
-//! `.ci/mutants` applies each patch to a copy of the source, and runs its test. That takes a build
-//! for each, so the test here, part of the target `conventions`, only checks that they still apply.
+//! Checks that each planted bug in `tests/mutants/` names a test and still applies.
 
 use crate::sources::{find_files, is_test_file, read, relative_path, repository};
 
