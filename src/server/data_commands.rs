@@ -1,5 +1,7 @@
-//! Executes the data commands that are more than one operation on one key, such as `MSET`, `MGET`
-//! and `FLUSHDB`. A plain `GET` or `SET` never comes here: see [`super::execute`].
+//! Executes the data commands that need more work than [`super::execute`] does for `GET` or `SET`.
+//!
+//! `MSET`, `MGET` and `FLUSHDB` concern several keys. `TYPE` has only one, but its reply has to be
+//! derived from the result of its operation.
 
 use super::execute::Dispatcher;
 use super::session::ClientSession;
@@ -11,9 +13,8 @@ use crate::node::cluster_time_ms;
 use crate::node::scan::reply_too_long;
 
 impl Dispatcher<'_> {
-    /// Executes a data command that has several operations, such as `MSET`, or whose reply is
-    /// derived from the result of its operation, such as `TYPE`.
-    pub(super) fn execute_multi_op(&mut self, command: DataCommand) -> Result<()> {
+    /// Executes a data command that is neither a `GET` nor one operation whose result is the reply.
+    pub(super) fn execute_other_data_command(&mut self, command: DataCommand) -> Result<()> {
         let state = &mut self.session.state;
 
         match command {
