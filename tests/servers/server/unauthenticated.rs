@@ -201,6 +201,19 @@ fn unauthenticated_clients_get_half_the_connections_and_cannot_lock_others_out()
     assert!(log_lines <= LOG_LINES_MAX, "{log_lines} lines were logged");
 }
 
+/// A full server makes room by closing a connection that has not authenticated. If it chose the new
+/// connection itself, neither a peer nor an operator could reach that server.
+#[test]
+fn a_new_connection_to_a_full_server_does_not_evict_itself() {
+    let server = Server::with_password("secret", &["--max-connections", "1"]);
+    let _only_client = connect_and_authenticate(server.port);
+
+    let mut operator = server.connect();
+
+    operator.assert_reply("AUTH secret\n", "OK\n");
+    operator.assert_reply("INFO stats\n", "# Stats\n");
+}
+
 #[test]
 fn the_authentication_timeout_closes_a_connection_whatever_it_does() {
     let port = serve_with_password_timeout(SHORT_TIMEOUT);
