@@ -21,6 +21,7 @@
 //! - A graceful stop loses no acknowledged write: `stopping.rs`.
 //! - `SIGTERM` and `SIGINT` start a graceful stop: `signals.rs`.
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
+//! - Enter and Ctrl-C work before such a cluster is ready: `unannounced_cluster.rs`.
 //! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
 //! - No order of starting, writing and Ctrl-C on the script's ports surprises: `random_stops.rs`.
 //!
@@ -62,6 +63,7 @@ mod starting;
 mod stopping;
 mod terminal_advice;
 mod terminal_log;
+mod unannounced_cluster;
 mod unauthenticated;
 mod verbose;
 mod warnings;

@@ -67,6 +67,23 @@ fn text_that_is_typed_at_a_local_cluster_gets_a_hint_and_counts_as_enter() {
     }
 }
 
+/// At a terminal, Ctrl-D ends only one read, and not the input.
+#[test]
+fn enter_restarts_a_node_after_ctrl_d() {
+    const CTRL_D: &str = "\x04";
+
+    let port = free_ports(2);
+    let mut cluster = start_server("", &format!("{port} --nodes 2"));
+    cluster.wait_for("Server started on ports");
+    cluster.type_keys(CTRL_D);
+    run_client(port, "SHUTDOWN").success();
+    cluster.wait_for("To restart it, press Enter");
+
+    cluster.type_line("");
+
+    cluster.wait_for(&format!("Server started on port {port}"));
+}
+
 #[test]
 fn a_piped_line_restarts_a_node_without_a_hint() {
     let port = free_ports(2);
