@@ -27,7 +27,6 @@ use crate::base::error::Error;
 use crate::client::Response;
 use crate::client::session::OwnedRequest;
 use crate::command::parse_unsigned;
-use crate::command::redact_command;
 use crate::config::Limits;
 use crate::tools::backup::{BackupFault, BackupVerifier, VerifierStep};
 
@@ -160,10 +159,7 @@ impl<R: BufRead> InputReader<R> {
         Ok(if line.is_empty() { None } else { Some(line) })
     }
 
-    fn classify_request(
-        &mut self,
-        mut request: OwnedRequest,
-    ) -> Result<Option<InputItem>, InputError> {
+    fn classify_request(&mut self, request: OwnedRequest) -> Result<Option<InputItem>, InputError> {
         if let Some(backup) = &mut self.backup {
             return Ok(match backup.verify(request, self.line_number)? {
                 VerifierStep::Held => None,
@@ -190,10 +186,9 @@ impl<R: BufRead> InputReader<R> {
         }
 
         // A server ignores an empty request too.
-        let Some(name) = request.first_mut() else { return Ok(None) };
-
-        // A program may have put all of `AUTH secret` into the name, which errors repeat.
-        *name = redact_command(name);
+        if request.is_empty() {
+            return Ok(None);
+        }
         Ok(Some(InputItem::Request(request)))
     }
 
