@@ -179,6 +179,25 @@ fn a_server_gives_no_advice_that_does_not_apply() {
     }
 }
 
+/// The user takes the client's prompt for the shell.
+#[test]
+fn only_the_prompt_says_how_to_run_a_program() {
+    const HOW_TO_RUN: &str = "To run a program, QUIT or use another terminal";
+
+    let server = Server::start(&[]);
+    let client_args = format!("client localhost {}", server.port);
+    let mut prompt = Terminal::start_kvstore(&client_args);
+
+    for line in ["./run_server.sh", "./run_server.sh --demo", "./run_client.sh localhost 8080"] {
+        prompt.enter(line);
+        prompt.wait_for(HOW_TO_RUN);
+
+        let piped = run(&mut kvstore(&client_args), format!("{line}\n")).stdout;
+        assert_has(&piped, "Unknown command");
+        assert_lacks_message(piped, "src/tools", HOW_TO_RUN);
+    }
+}
+
 #[test]
 fn only_the_prompt_advises_auth() {
     let server = Server::with_password("secret", &[]);
