@@ -91,6 +91,23 @@ fn an_edit_that_only_cargo_has_seen_can_be_undone() {
 }
 
 #[test]
+fn an_edit_of_the_manifest_that_only_cargo_has_seen_can_be_undone() {
+    const EXPERIMENT: &str = r#"
+        cp -p Cargo.toml backup
+        echo 'description = " with an experiment"' >>Cargo.toml
+        cargo build --release --target-dir target
+        test "$(target/release/kvstore)" = 'edited with an experiment'"#;
+
+    let checkout = Checkout::build_edited();
+    checkout.run_shell(EXPERIMENT);
+
+    checkout.run_shell("mv backup/Cargo.toml .");
+
+    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+    checkout.start().expect(0, "edited", "");
+}
+
+#[test]
 fn a_new_change_time_alone_causes_no_build() {
     let checkout = Checkout::build_edited();
 
@@ -99,7 +116,8 @@ fn a_new_change_time_alone_causes_no_build() {
     checkout.start().expect(0, "edited", "");
 }
 
-/// The real scripts around a program that prints the text in `src/words/text.rs`.
+/// The real scripts around a program that prints the text in `src/words/text.rs`, and then the
+/// description in its manifest, if there is one.
 struct Checkout {
     root: TempDir,
 }
@@ -115,7 +133,9 @@ impl Checkout {
             fs::copy(repository().join(name), root.join(name)).unwrap();
         }
         let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
-        let program = r#"fn main() { print!("{}", include!("words/text.rs")); }"#;
+        let program = r#"fn main() {
+            print!("{}{}", include!("words/text.rs"), env!("CARGO_PKG_DESCRIPTION"));
+        }"#;
         fs::write(root.join("Cargo.toml"), manifest).unwrap();
         fs::write(root.join("src/main.rs"), program).unwrap();
         checkout.run_shell(EDIT);
