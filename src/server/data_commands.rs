@@ -13,7 +13,7 @@ use crate::node::cluster_time_ms;
 use crate::node::scan::reply_too_long;
 
 impl Dispatcher<'_> {
-    /// Executes a data command that is neither a `GET` nor one operation whose result is the reply.
+    /// Executes a data command that `execute` does not handle itself, such as `MGET`.
     pub(super) fn execute_other_data_command(&mut self, command: DataCommand) -> Result<()> {
         let state = &mut self.session.state;
 
