@@ -1,0 +1,205 @@
+//! When a node logs that it may have lost its data.
+//!
+//! A *stranger* dials the node under test, and expects another node id there. The node warns once
+//! if the stranger has not become a member after three ticks of the maintenance thread.
+
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Receiver};
+
+use super::{TestNode, hello_from};
+use crate::base::test_logger::on_warning;
+use crate::base::types::NodeId;
+use crate::config::MEMBERS_MAX;
+use crate::peers::handshake::accept_hello;
+use crate::peers::messages::hello::{Hello, HelloRecipient};
+
+const GRACE_TICKS: usize = 3;
+
+/// Long enough for any countdown to end, and for a second one.
+const MANY_TICKS: usize = 10 * GRACE_TICKS;
+
+const NO_WARNINGS: [String; 0] = [];
+
+/// A node together with the warnings that it has logged.
+struct WatchedNode {
+    node: TestNode,
+    warnings: Receiver<String>,
+}
+
+impl WatchedNode {
+    fn new(node: TestNode) -> Self {
+        let (sender, warnings) = mpsc::channel();
+        on_warning(move |warning| sender.send(warning).expect("the test is still running"));
+        WatchedNode { node, warnings }
+    }
+
+    /// Delivers a HELLO from `stranger` that is meant for this node's predecessor.
+    fn refuse(&self, stranger: NodeId) {
+        self.node.receive_hello(&misdirected_hello_from(stranger));
+    }
+
+    /// Runs `count` ticks. Returns the warnings of refusals since the last call.
+    fn tick(&self, count: usize) -> Vec<String> {
+        for _ in 0..count {
+            self.node.tick_after(1_000);
+        }
+        self.warnings.try_iter().filter(|warning| warning.contains("refused the peer")).collect()
+    }
+
+    /// Asserts that the warning about `stranger` comes after exactly `ticks` more ticks.
+    #[track_caller]
+    fn assert_warns_after(&self, ticks: usize, stranger: NodeId) {
+        assert_eq!(self.tick(ticks - 1), NO_WARNINGS);
+
+        let warnings = self.tick(1);
+        let expected = format!("possible data loss: localhost:{stranger} expected");
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains(&expected), "{warnings:?}");
+    }
+
+    fn refused_count(&self) -> u64 {
+        self.node.manager.cluster.inbound().refused.count.load(Ordering::Relaxed)
+    }
+}
+
+fn misdirected_hello_from(stranger: NodeId) -> Hello {
+    const PREDECESSOR: NodeId = 0xDEAD;
+
+    Hello { recipient: HelloRecipient::Node(PREDECESSOR), ..hello_from(stranger) }
+}
+
+/// An in-memory node is restarted with `--data-dir`. Its peer looks for the old id once, and then
+/// dials the same address as its seed.
+#[test]
+fn adding_a_data_directory_is_no_warning() {
+    let watched = WatchedNode::new(TestNode::on_disk(Box::new(|_| Ok(()))));
+    watched.refuse(3);
+    assert_eq!(watched.tick(GRACE_TICKS - 1), NO_WARNINGS);
+
+    watched.node.receive_hello(&Hello { recipient: HelloRecipient::Anyone, ..hello_from(3) });
+
+    assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+    assert_eq!(watched.refused_count(), 0);
+}
+
+#[test]
+fn a_stranger_that_has_moved_been_replaced_or_been_banned_is_no_warning() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    for stranger in [3, 4, 5] {
+        watched.refuse(stranger);
+    }
+
+    watched.node.receive_hello(&Hello { address: "localhost:30".into(), ..hello_from(3) });
+    watched.node.receive_hello(&Hello { node_id: 40, ..hello_from(4) });
+    watched.node.forget(5);
+
+    assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+}
+
+/// A peer looks for an in-memory member only once.
+#[test]
+fn a_split_is_logged_once_even_if_the_stranger_never_dials_again() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+
+    watched.refuse(3);
+
+    watched.assert_warns_after(GRACE_TICKS, 3);
+    assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+    assert_eq!(watched.refused_count(), 1);
+}
+
+#[test]
+fn repeated_dials_do_not_delay_the_warning() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    for _ in 1..GRACE_TICKS {
+        watched.refuse(3);
+        assert_eq!(watched.tick(1), NO_WARNINGS);
+    }
+
+    watched.refuse(3);
+
+    assert_eq!(watched.refused_count(), 0);
+    watched.assert_warns_after(1, 3);
+}
+
+#[test]
+fn each_dial_after_the_warning_is_counted_but_not_logged() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    watched.refuse(3);
+    watched.assert_warns_after(GRACE_TICKS, 3);
+
+    for expected_count in 2..5 {
+        watched.refuse(3);
+        assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+        assert_eq!(watched.refused_count(), expected_count);
+    }
+}
+
+/// The log remembers only the last refusal of each address, and takes one refusal a second. Neither
+/// may make the warning about the split repeat the other reason, or go missing behind it.
+#[test]
+fn two_reasons_for_refusing_one_stranger_are_logged_once_each() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    let hello = Hello { address: "192.0.2.1:3".into(), ..misdirected_hello_from(3) };
+
+    let mut warnings = Vec::new();
+    for _ in 0..MANY_TICKS {
+        let reply = accept_hello(watched.node.manager.clone(), &hello, None, &mut None);
+        assert!(reply.is_err(), "the node may not dial that address");
+        warnings.extend(watched.tick(1));
+    }
+
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[1].contains("possible data loss"), "{warnings:?}");
+}
+
+#[test]
+fn a_stranger_that_joins_does_not_excuse_another() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    watched.refuse(3);
+    watched.refuse(4);
+
+    watched.node.receive_hello(&hello_from(4));
+
+    watched.assert_warns_after(GRACE_TICKS, 3);
+    assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+}
+
+#[test]
+fn strangers_that_dial_at_once_are_logged_one_per_tick() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+
+    watched.refuse(3);
+    watched.refuse(4);
+
+    watched.assert_warns_after(GRACE_TICKS, 3);
+    watched.assert_warns_after(1, 4);
+}
+
+#[test]
+fn a_later_stranger_has_its_own_time_to_join() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    watched.refuse(3);
+    watched.assert_warns_after(GRACE_TICKS, 3);
+
+    // The first stranger is still apart.
+    watched.refuse(4);
+    watched.assert_warns_after(GRACE_TICKS, 4);
+
+    // Both have joined.
+    watched.node.receive_hello(&hello_from(3));
+    watched.node.receive_hello(&hello_from(4));
+    watched.refuse(5);
+    watched.assert_warns_after(GRACE_TICKS, 5);
+}
+
+#[test]
+fn a_node_remembers_a_limited_number_of_strangers() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+
+    for stranger in (3..).take(2 * MEMBERS_MAX) {
+        watched.refuse(stranger);
+    }
+
+    assert_eq!(watched.tick(3 * MEMBERS_MAX).len(), MEMBERS_MAX);
+}
