@@ -340,10 +340,16 @@ pub fn start_in_memory<const N: usize>(options: &[&str]) -> [Node; N] {
 #[track_caller]
 pub fn wait_until_linked<'a>(nodes: impl IntoIterator<Item = &'a Node> + Copy) {
     for node in nodes {
-        for peer in nodes {
-            if peer.port != node.port {
-                wait_for_peer_state(node, peer.port, "live");
-            }
+        wait_until_linked_to(node, nodes);
+    }
+}
+
+/// Waits until `node` shows every other one of `nodes` as `live`.
+#[track_caller]
+pub fn wait_until_linked_to<'a>(node: &Node, nodes: impl IntoIterator<Item = &'a Node>) {
+    for peer in nodes {
+        if peer.port != node.port {
+            wait_for_peer_state(node, peer.port, "live");
         }
     }
 }

@@ -13,7 +13,8 @@ use kvstore::random::{Random, random_id};
 use super::injection::Fault;
 use crate::common::network::Network;
 use crate::common::{
-    FAULT_INJECTION, Node, pick, poll, query, seed_or, under_load, wait_until, wait_until_ready,
+    FAULT_INJECTION, Node, pick, poll, query, seed_or, under_load, wait_until, wait_until_linked,
+    wait_until_ready,
 };
 
 const KEY_COUNT: u64 = 500;
@@ -70,6 +71,9 @@ fn check_convergence(schedule: Schedule) {
         let [first, second, third] = nodes.each_ref().map(|node| query(node, &read_all));
         first == second && second == third
     });
+
+    // An operator must also be able to see that the cluster has healed.
+    wait_until_linked(&nodes);
 
     // Empty nodes would agree too. Even a busy machine manages one write per second at each node.
     for count in acknowledged_counts {

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{MIB, Node, RaftCluster, wait_until};
+use crate::common::{MIB, Node, RaftCluster, peer_row, readiness, wait_until};
 
 /// Something that goes wrong with one node for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +26,9 @@ pub enum Fault {
     DropIncoming,
     /// The node's disk has no space left.
     FullDisk,
+    /// A [`Fault::LongAbsence`], after which the leader is paused during the state transfer. It may
+    /// be deposed meanwhile, although its connections stay open.
+    InterruptedTransfer,
 }
 
 impl Fault {
@@ -40,23 +43,32 @@ impl Fault {
         if cluster.nodes.iter().all(|node| node.tmpfs.is_some()) {
             faults.push(Fault::FullDisk);
         }
+
+        // This one comes last, because a later fault could break the paused leader's connections,
+        // and so reset whatever its links have got wrong.
+        faults.push(Fault::InterruptedTransfer);
         faults
     }
 
     /// Returns whether injecting this fault takes writes, and so a working majority.
     pub fn needs_majority(self) -> bool {
-        matches!(self, Fault::Replace | Fault::LongAbsence)
+        matches!(self, Fault::Replace | Fault::LongAbsence | Fault::InterruptedTransfer)
     }
 
     /// Returns whether this fault ends the process, and with it the connections of its clients.
     pub fn kills_process(self) -> bool {
-        matches!(self, Fault::Kill | Fault::Replace | Fault::LongAbsence)
+        matches!(
+            self,
+            Fault::Kill | Fault::Replace | Fault::LongAbsence | Fault::InterruptedTransfer
+        )
     }
 
     /// Begins the part of this fault that happens on `node` itself. [`Outage`] does the rest.
     pub fn begin(self, node: &mut Node) {
         match self {
-            Fault::Kill | Fault::Replace | Fault::LongAbsence => node.kill(),
+            Fault::Kill | Fault::Replace | Fault::LongAbsence | Fault::InterruptedTransfer => {
+                node.kill()
+            }
             Fault::Pause => node.set_paused(true),
             Fault::Partition => node.set_partitioned(true),
             Fault::DropOutgoing | Fault::DropIncoming => self.set_one_way_cuts(node, true),
@@ -67,7 +79,9 @@ impl Fault {
     /// Undoes [`Fault::begin`].
     pub fn end(self, node: &mut Node) {
         match self {
-            Fault::Kill | Fault::Replace | Fault::LongAbsence => node.restart(),
+            Fault::Kill | Fault::Replace | Fault::LongAbsence | Fault::InterruptedTransfer => {
+                node.restart()
+            }
             Fault::Pause => node.set_paused(false),
             Fault::Partition => node.set_partitioned(false),
             Fault::DropOutgoing | Fault::DropIncoming => self.set_one_way_cuts(node, false),
@@ -128,7 +142,7 @@ impl Outage {
             if fault == Fault::Replace {
                 cluster[victim].wipe();
                 cluster[victim].seeds = cluster.running().map(Node::address).collect();
-            } else if fault == Fault::LongAbsence {
+            } else if matches!(fault, Fault::LongAbsence | Fault::InterruptedTransfer) {
                 evict_log_entries(cluster);
             }
         }
@@ -139,6 +153,8 @@ impl Outage {
             fault.end(&mut cluster[victim]);
             if fault == Fault::Replace {
                 cluster.wait_for_voters(cluster.nodes.len());
+            } else if fault == Fault::InterruptedTransfer {
+                pause_leader_during_transfer(cluster, victim, self.duration);
             }
         }
     }
@@ -152,6 +168,21 @@ fn remove_from_membership(cluster: &RaftCluster, victim: usize) {
         let reply = cluster.query(&forget);
         reply == "OK" || reply.contains("no member is")
     });
+}
+
+/// Pauses the leader as soon as it transfers its state to the node with the index `receiver`. If
+/// the test misses that moment, the pause comes after the transfer.
+fn pause_leader_during_transfer(cluster: &RaftCluster, receiver: usize, duration: Duration) {
+    let leader = &cluster[cluster.leader()];
+    let receiver = &cluster[receiver];
+    wait_until("the transfer has begun", || {
+        let row = peer_row(leader, receiver.port).unwrap_or_default();
+        row.contains(" state=syncing") || readiness(receiver) == "200 ready"
+    });
+
+    leader.set_paused(true);
+    thread::sleep(duration);
+    leader.set_paused(false);
 }
 
 /// Writes 70 MiB. A node keeps 64 MiB of its log in memory, and compacts its files at that size.

@@ -19,7 +19,7 @@ use super::workload::{ALL_KEYS, assert_linearizable, record_history, wait_for_pu
 use crate::common::released::previous_release;
 use crate::common::{
     FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, binary, have_open_files, own_keys,
-    pick, seed_or, wait_for_text, wait_until,
+    pick, seed_or, wait_for_text, wait_until, wait_until_linked_to, wait_until_ready,
 };
 use crate::linearizability::{Operation, Recorder};
 
@@ -75,8 +75,8 @@ fn histories_of_two_versions_are_linearizable_through_ten_minutes_of_faults() {
 }
 
 /// Starts a node for each of `programs`. Runs clients at every node, through one outage after the
-/// other until `next_outage` returns `None`. Checks progress and linearizability, and returns the
-/// history.
+/// other until `next_outage` returns `None`. Checks progress, linearizability and what the nodes
+/// report in the end. Returns the history.
 fn check_outages(
     programs: &[&Path],
     options: &[&str],
@@ -117,6 +117,15 @@ fn check_outages(
         assert_eq!(own_keys(node), own_keys(&cluster[0]), "the number of keys differs");
     }
     assert_linearizable(&recorder, &cluster[cluster.leader()]);
+
+    // A node that still reported a fault would keep an alert firing, and stall a rolling upgrade.
+    // An older release may have such bugs, so it is not asked.
+    for (node, program) in cluster.nodes.iter().zip(programs) {
+        if *program == binary() {
+            wait_until_ready(node);
+            wait_until_linked_to(node, &cluster.nodes);
+        }
+    }
 
     // `kill` panics if a node has exited by itself.
     for node in &mut cluster.nodes {
