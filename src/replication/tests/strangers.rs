@@ -135,8 +135,22 @@ fn each_dial_after_the_warning_is_counted_but_not_logged() {
     }
 }
 
-/// The log remembers only the last refusal of each address, and takes one refusal a second. Neither
-/// may make the warning about the split repeat the other reason, or go missing behind it.
+/// Members repeat their handshakes, and nodes on two machines may both advertise `localhost:3`.
+#[test]
+fn a_member_with_the_address_of_a_reported_stranger_causes_no_second_warning() {
+    let watched = WatchedNode::new(TestNode::in_memory());
+    watched.refuse(3);
+    watched.assert_warns_after(GRACE_TICKS, 3);
+
+    watched.node.receive_hello(&Hello { node_id: 30, ..hello_from(3) });
+    watched.refuse(3);
+
+    assert_eq!(watched.tick(MANY_TICKS), NO_WARNINGS);
+    assert_eq!(watched.refused_count(), 2);
+}
+
+/// Other refusals are logged at most once a second, and again whenever their reason changes. The
+/// warning about the split must neither be lost to that limit, nor count as such a change.
 #[test]
 fn two_reasons_for_refusing_one_stranger_are_logged_once_each() {
     let watched = WatchedNode::new(TestNode::in_memory());
