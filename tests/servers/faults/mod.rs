@@ -11,6 +11,7 @@
 //! - In eventual mode, all nodes have the same data once the faults end: `convergence.rs`.
 //! - An error never denies a change, and no restart undoes a reply: `true_replies/`.
 //! - The demo's way of cutting a link stops traffic in both directions: `silent_cuts.rs`.
+//! - No cut to an in-memory node outlives the node's id: `restarts_during_cuts.rs`.
 //!
 //! Most of these tests stage no exact scenario. They run concurrent clients, record the replies,
 //! and check afterwards that the replies are consistent with the guarantee. `injection.rs` has the
@@ -24,6 +25,7 @@ mod idle_connections;
 mod injection;
 mod outages;
 mod pipelines;
+mod restarts_during_cuts;
 mod scripts;
 mod serializable;
 mod silent_cuts;
