@@ -24,16 +24,19 @@
 //! - The page suits every screen and reader, and its buttons stay in place: `page_layout.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
+//! - A user who strays from an experiment's steps is told how to go on: `page_detours.rs`.
 //! - An open page sends few and small requests, however large the data is: `page_costs.rs`.
 //!
 //! `requests.rs` has the requests that several of these files send, and `counter.rs` lets two
 //! clients compete for one key. The tests of the page need a browser, so they are `#[ignore]`d.
-//! `editor_page.rs` lets them hold back a response.
+//! `editor_page.rs` lets them hold back a response, and `experiment_panel.rs` works through an
+//! experiment. CI runs every browser test in a file whose name starts with `page`.
 
 mod access;
 mod conditional_writes;
 mod counter;
 mod editor_page;
+mod experiment_panel;
 mod framing;
 mod health;
 mod keep_alive;
@@ -42,6 +45,7 @@ mod long_polls;
 mod page;
 mod page_claims;
 mod page_costs;
+mod page_detours;
 mod page_display;
 mod page_experiments;
 mod page_histories;
