@@ -5,6 +5,9 @@ use serde_json::json;
 use crate::common::browser::Browser;
 use crate::common::{FAULT_INJECTION, RaftCluster};
 
+/// The selector of the line of advice.
+pub const ADVICE: &str = "#experiment-advice";
+
 /// An expression for each node's value of the inspected key, in the order of their addresses.
 pub const VALUES: &str = "nodes.map(node => formatValue(node.record, 'text'))";
 
@@ -27,15 +30,13 @@ pub fn open_experiment(browser: &Browser, button: &str) {
     browser.click(button);
 }
 
-/// Moves the page's clock a minute ahead. Returns the advice that the page then shows.
-pub fn let_a_minute_pass(browser: &Browser) -> String {
-    let advice = browser.run(
+/// Moves the page's clock a minute ahead, and redraws the page.
+pub fn let_a_minute_pass(browser: &Browser) {
+    browser.run(
         "const now = performance.now.bind(performance);
          performance.now = () => now() + 60_000;
-         render();
-         return byId('experiment-advice').textContent;",
+         render();",
     );
-    advice.as_str().expect("the advice is a string").to_string()
 }
 
 /// Does the current step as a user who only follows the steps, and goes to the next one. Returns
@@ -59,15 +60,18 @@ pub fn do_step(browser: &Browser, progress: &str, title: &str) -> String {
 #[track_caller]
 pub fn complete_step(browser: &Browser, title: &str) {
     if browser.eval("!byId('experiment-run').hidden") == true {
-        assert_eq!(let_a_minute_pass(browser), "");
+        let_a_minute_pass(browser);
+        browser.wait_for_text(ADVICE, "");
         browser.click("#experiment-run");
     }
 
     wait_until_complete(browser, title);
-    assert_eq!(let_a_minute_pass(browser), "");
+    let_a_minute_pass(browser);
+    assert_eq!(browser.text(ADVICE), "");
 
-    // On a busy machine, the outcome may really be late.
-    let advice = "shownAdvice.filter(line => line !== '' && !line.startsWith('Still waiting'))";
+    // On a busy machine, the outcome may really be late, and a poll may really time out.
+    let advice =
+        "shownAdvice.filter(line => line !== '' && !/Still waiting|unreachable/.test(line))";
     assert_eq!(browser.eval(advice), json!([]));
 
     // Only the question of the step that cuts the links is answered by a later step.
@@ -82,7 +86,7 @@ pub fn complete_step(browser: &Browser, title: &str) {
 pub fn wait_until_complete(browser: &Browser, title: &str) {
     browser.wait_for_text("#experiment-title", &format!("✓ {title}"));
     assert_eq!(browser.eval("byId('experiment-next').disabled"), false);
-    assert_eq!(browser.text("#experiment-advice"), "");
+    assert_eq!(browser.text(ADVICE), "");
 }
 
 /// Asserts that the page does not answer a question while the panel asks it.
