@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::common::unused_user::UnusedUser;
 use crate::common::{
-    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, assert_has,
+    FAST_ELECTIONS, MIB, Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT, assert_has,
     assert_lacks_message, assert_like, assert_ok, assert_within, encode_pipeline, format_reply,
     have_proc, http, own_keys, query, replicate, require, run_client, start_in_memory,
     start_in_process, under_load, wait_for_reply, wait_for_value, wait_until, wait_until_lost,
@@ -185,6 +185,25 @@ fn a_write_that_is_in_flight_when_the_stop_begins_has_an_unknown_outcome() {
 
     let error = server.node.commit(&mut writer).unwrap_err();
     assert_eq!(error.to_string(), "stopping: ask another node (outcome unknown)");
+    server.stop().unwrap();
+}
+
+/// With Raft, a commit means that a majority has the write, so no stop can lose it.
+#[test]
+fn a_raft_write_that_is_in_flight_when_the_stop_begins_is_acknowledged() {
+    let directory = TempDir::new().unwrap();
+    let server = start_in_process(|configuration| {
+        configuration.data_dir = Some(directory.path().into());
+        configuration.raft.is_on = true;
+        configuration.raft.election_timeout = Duration::from_millis(200);
+        configuration.raft.request_timeout = WAIT_TIMEOUT;
+    });
+    let mut writer = ConnectionState::default();
+    server.node.execute(&Operation::put(b"in-flight", b"v"), &mut writer).unwrap();
+
+    server.node.stop.request();
+
+    server.node.commit(&mut writer).unwrap();
     server.stop().unwrap();
 }
 
