@@ -5,6 +5,7 @@
 //! | [`list`] | the other nodes, and their addresses |
 //! | [`entry`] | one entry of that list, and the form in which it is saved |
 //! | [`discovery`] | what a link learns from the node that responds at an address |
+//! | [`strangers`] | unknown nodes that expect another id at this node's address |
 //! | [`bans`] | the nodes that have been removed for good |
 //!
 //! In Raft mode, this list only says whom to dial. [`crate::raft::membership`] says who votes.
@@ -13,3 +14,4 @@ pub mod bans;
 pub(super) mod discovery;
 pub mod entry;
 pub mod list;
+mod strangers;
