@@ -4,6 +4,8 @@
 //! dials B's address, and asks for the old id. To B, A is a [`Stranger`]. B's `/readyz` reports the
 //! possible loss at once, and its log only if the two nodes stay apart.
 
+use log::info;
+
 use super::list::MemberList;
 use crate::base::limits::escape_text;
 use crate::base::types::NodeId;
@@ -74,6 +76,14 @@ impl MemberList {
     /// raised it, or has taken over that dialer's address. Either way, this node has now joined the
     /// dialer's cluster.
     pub(in crate::peers) fn clear_identity_mismatch(&mut self, id: NodeId, address: &str) {
+        if self.is_reported_stranger(id) {
+            info!(
+                "{} and this node are now in one cluster, so the earlier warning of data loss, \
+                 which named that peer, no longer applies",
+                escape_text(address)
+            );
+        }
+
         let is_replaced = |stranger: &Stranger| stranger.address == address;
         self.latest_stranger
             .take_if(|latest| *latest == id || self.strangers.get(latest).is_some_and(is_replaced));
