@@ -256,7 +256,9 @@ impl<'a> HttpRequest<'a> {
 
         // `curl -F` wraps a file in a form, and that wrapping would become part of the value.
         let content_type = self.header("content-type").unwrap_or_default();
-        if self.method == b"PUT" && content_type.starts_with(b"multipart/form-data") {
+        let media_type = content_type.split(|&byte| byte == b';').next().unwrap_or_default();
+        let is_form = media_type.trim_ascii().eq_ignore_ascii_case(b"multipart/form-data");
+        if self.method == b"PUT" && is_form {
             let message = "multipart forms are not supported; upload the file with curl -T FILE";
             return Err(fatal_http_error("415", message));
         }
@@ -483,6 +485,7 @@ mod tests {
             ("PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n", "400"),
             ("PUT / HTTP/1.1\r\nHost: h\r\n\r\n", "411"),
             ("PUT / HTTP/1.1\r\nContent-Type: multipart/form-data; boundary=x\r\n\r\n", "415"),
+            ("PUT / HTTP/1.1\r\nContent-Type: Multipart/Form-Data; boundary=x\r\n\r\n", "415"),
         ] {
             assert_eq!(parse(head), refused_with(status), "{head:?}");
         }
