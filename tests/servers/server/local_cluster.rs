@@ -115,6 +115,22 @@ fn the_demo_survives_the_loss_of_its_leader() {
     wait_until("the data is deleted", || fs::read_dir(&temp_dir).unwrap().next().is_none());
 }
 
+/// A node that takes the value for its supervisor finds that process gone, and exits silently.
+#[test]
+fn a_node_ignores_a_started_by_variable_of_another_program() {
+    let port = free_ports(2);
+    let start = |only: u16| {
+        let mut command = kvstore(format!("server {port} --nodes 2 --only {only}"));
+        command.env("STARTED_BY", "deploy-script");
+        Server::spawn(command).expect("the node starts")
+    };
+
+    let first = start(port);
+    let second = start(port + 1);
+
+    replicate(&first, "SET name Dylan", &second);
+}
+
 #[test]
 fn a_node_can_be_restarted_after_the_program_was_rebuilt() {
     // A hard link is cheaper than a copy, but must be on the same file system.
