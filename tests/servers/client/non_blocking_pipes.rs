@@ -1,4 +1,5 @@
-//! The client and the export wait for a pipe that another program has made non-blocking.
+//! The client, the export and a local cluster wait for a pipe that another program has made
+//! non-blocking.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -11,8 +12,8 @@ use kvstore::client::Client;
 
 use super::clients::client_command;
 use crate::common::{
-    ChildGuard, MIB, Server, assert_like, export, kvstore, start_and_connect, temp_file_with,
-    wait_until,
+    ChildGuard, MIB, Server, assert_like, export, free_ports, kvstore, lines_of, run_client,
+    start_and_connect, temp_file_with, wait_until,
 };
 
 /// The test reads and writes this much at a time, so that it is slower than the program.
@@ -61,6 +62,25 @@ fn no_error_is_lost_in_a_non_blocking_pipe() {
     let output = read_slowly(error_pipe);
 
     assert_like(output.trim_start_matches('.'), "Error: …\nline 2 (GET) failed\n");
+}
+
+/// The pipe is empty at the cluster's first read, which must not be taken for the end of the input.
+#[test]
+fn a_line_on_a_non_blocking_pipe_restarts_a_node_of_a_local_cluster() {
+    let port = free_ports(2);
+    let (stdin, mut input_pipe) = io::pipe().unwrap();
+    let mut command = kvstore(format!("server {port} --nodes 2"));
+    command.stdin(make_non_blocking(stdin)).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut supervisor = ChildGuard(command.spawn().unwrap());
+    let mut output = lines_of(supervisor.0.stdout.take());
+    let mut log = lines_of(supervisor.0.stderr.take());
+    output.find(|line| line.starts_with("Server started on ports ")).expect("the nodes start");
+    run_client(port, "SHUTDOWN").success();
+    log.find(|line| line.contains("press Enter")).expect("the stop is logged");
+
+    input_pipe.write_all(b"\n").unwrap();
+
+    wait_until("the node has restarted", || run_client(port, "PING").stdout == "PONG\n");
 }
 
 /// Runs `command` with one non-blocking pipe for its input, and one for both its output and its
