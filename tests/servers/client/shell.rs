@@ -11,7 +11,7 @@ use crate::common::{
 };
 
 /// What a terminal shows during a session. The text after each `> ` is typed by the test.
-const SESSION: &str = r"Connected to server at localhost:PORT
+const SESSION: &str = r#"Connected to server at localhost:PORT
 Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
 > PUT name Dylan
 Response: OK
@@ -27,6 +27,13 @@ Response: OK
 Value: NOT_FOUND
 > PUT k
 Usage: PUT <key> <value>
+> PUT motto "To be" he said
+Usage: PUT <key> <value>
+Text follows a closing quote. Put quotes around the whole value, as in PUT motto '"To be" he said'
+> PUT motto '"To be" he said'
+Response: OK
+> GET motto
+Value: "To be" he said
 > GET
 Usage: GET <key>
 > DELETE a b
@@ -43,7 +50,7 @@ Value: a\\b  c
 Response: 7
 > EXIT
 Goodbye!
-";
+"#;
 
 #[test]
 fn the_prompt_matches_the_original_client() {
