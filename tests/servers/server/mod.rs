@@ -23,6 +23,7 @@
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
 //! - Enter and Ctrl-C work before such a cluster is ready: `unannounced_cluster.rs`.
 //! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
+//! - Trying something beside saved data does little harm, and is reported: `saved_data.rs`.
 //! - No order of starting, writing and Ctrl-C on the script's ports surprises: `random_stops.rs`.
 //!
 //! What the program prints:
@@ -57,6 +58,7 @@ mod parsers;
 mod protected;
 mod random_stops;
 mod reply_guarantees;
+mod saved_data;
 mod script_advice;
 mod signals;
 mod starting;

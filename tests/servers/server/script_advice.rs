@@ -69,7 +69,7 @@ fn a_raft_node_that_starts_first_says_which_node_to_start() {
 }
 
 /// Starts a node whose data directory is the one for its port in `directories`.
-fn start_on_disk(
+pub(super) fn start_on_disk(
     machine: &ScriptMachine,
     directories: &TempDir,
     port: u16,
