@@ -3,9 +3,9 @@
 
 use tempfile::TempDir;
 
-use super::joined_by_script::ScriptMachine;
+use super::joined_by_script::{SHARING_WARNING, ScriptMachine};
 use super::script_advice::start_on_disk;
-use crate::common::{assert_lacks_message, signal, wait_for_text};
+use crate::common::{assert_lacks_message, signal, wait_for_text, wait_until};
 
 const NOT_JOINING: &str = "not joining the node on port";
 
@@ -80,4 +80,55 @@ fn an_in_memory_node_joins_both_a_directory_and_a_separate_in_memory_node() {
     let _third = machine.start("8082");
 
     wait_for_text("Ada", || machine.query(8080, "GET name"));
+}
+
+/// The in-memory node was left running. Its writes reach the directory at each start of that node.
+#[test]
+fn both_nodes_warn_at_each_start_of_a_directory_that_an_in_memory_node_joins() {
+    for (in_memory_args, port) in [("8081", 8080), ("9000 --nodes 2 --only 9001", 9000)] {
+        let Some(machine) = ScriptMachine::create() else { return };
+        let directories = TempDir::new().unwrap();
+        let in_memory = machine.start(in_memory_args);
+
+        for start_count in 1..=2 {
+            let durable = start_on_disk(&machine, &directories, port, &[]);
+
+            durable.wait_for_log(SHARING_WARNING);
+            wait_until("the in-memory node has warned once for each start", || {
+                in_memory.log().matches(SHARING_WARNING).count() == start_count
+            });
+        }
+    }
+}
+
+/// A node looks for members with a directory once more when it stops, so its whole log is checked.
+#[test]
+fn a_local_cluster_does_not_warn_of_a_directory_that_has_asked_to_join() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let in_memory = machine.start("9000 --nodes 2 --only 9000");
+    let _durable = start_on_disk(&machine, &directories, 9005, &["--peer localhost:9000"]);
+    wait_for_text("state=live", || machine.query(9000, "PEERS"));
+
+    signal(in_memory.pid(), "INT");
+
+    in_memory.wait_for_log("stopped by a signal");
+    assert_lacks_message(in_memory.log(), "src/node", SHARING_WARNING);
+}
+
+/// Ctrl-C comes before the node's next attempt to dial, so the stop is the first to find the other.
+#[test]
+fn a_node_of_a_local_cluster_warns_of_a_directory_that_it_reaches_while_it_stops() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let in_memory = machine.start("9000 --nodes 2 --only 9001");
+    wait_for_text("OK", || machine.query(9001, "PUT name Ada"));
+
+    signal(in_memory.pid(), "STOP");
+    let durable = start_on_disk(&machine, &directories, 9000, &[]);
+    signal(in_memory.pid(), "INT");
+    signal(in_memory.pid(), "CONT");
+
+    in_memory.wait_for_log(SHARING_WARNING);
+    durable.wait_for_log(SHARING_WARNING);
 }
