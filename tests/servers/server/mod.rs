@@ -23,6 +23,7 @@
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
 //! - Enter and Ctrl-C work before such a cluster is ready: `unannounced_cluster.rs`.
 //! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
+//! - It also does so when its terminal is closed: `closed_terminal.rs`.
 //! - Trying something beside saved data does little harm, and is reported: `saved_data.rs`.
 //! - No order of starting, writing and Ctrl-C on the script's ports surprises: `random_stops.rs`.
 //!
@@ -43,6 +44,7 @@
 
 mod authentication;
 mod blocked_output;
+mod closed_terminal;
 mod connection_state;
 mod connections;
 mod healthy_cluster;

@@ -52,6 +52,9 @@ extern "system" fn handle_console_event(event: u32) -> Bool {
     TRUE
 }
 
+/// Does nothing, so closing the console window still ends the process at once.
+pub fn stop_on_hang_up() {}
+
 /// Does nothing, because Windows has no file size limit that would kill the process.
 pub fn ignore_sigxfsz() {}
 
