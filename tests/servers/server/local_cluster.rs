@@ -10,9 +10,9 @@ use std::thread;
 use tempfile::TempDir;
 
 use crate::common::{
-    ChildGuard, RawConnection, Server, Terminal, assert_lacks_message, assert_like, binary,
-    free_ports, have, http, kvstore, lines_of, replicate, require, run, run_client, shell_quote,
-    signal, skip, spawn, wait_until,
+    ChildGuard, RawConnection, Server, Terminal, assert_has, assert_lacks_message, assert_like,
+    binary, free_ports, have, http, kvstore, lines_of, replicate, require, run, run_client,
+    shell_quote, signal, skip, spawn, wait_until,
 };
 
 #[test]
@@ -48,6 +48,61 @@ fn several_nodes_in_one_terminal_outlive_one_of_them() {
     // The other nodes end when their supervisor is killed.
     drop(supervisor);
     wait_until("the nodes have ended", || TcpStream::connect(("127.0.0.1", port + 2)).is_err());
+}
+
+/// After a mistyped path, the data would otherwise seem to be lost.
+#[test]
+fn a_node_says_that_its_data_directory_is_new_only_if_it_creates_it() {
+    const NOTE: &str = "which is new and empty";
+
+    let parent = TempDir::new().unwrap();
+    let log_of_start = || {
+        let mut command = kvstore("server 0 --data-dir");
+        command.arg(parent.path().join("data"));
+        let server = Server::spawn(command).expect("the server starts");
+        server.wait_for_log("using the data directory");
+        server.log()
+    };
+
+    assert_has(log_of_start(), NOTE);
+    assert_lacks_message(log_of_start(), "src/startup", NOTE);
+}
+
+/// Stores may share a directory on purpose, so a wrong port or number of nodes is not refused.
+#[test]
+fn a_start_names_the_nodes_of_its_directory_that_it_leaves_out() {
+    let first = free_ports(5);
+    let second = first + 1;
+    let third = first + 2;
+    let other_first = first + 3;
+    let directory = TempDir::new().unwrap();
+    // This looks like a port, but no node has run in it.
+    fs::create_dir(directory.path().join("2024")).unwrap();
+    let command = |options: String| {
+        let mut command = kvstore(format!("server {options} --data-dir"));
+        command.arg(directory.path());
+        command
+    };
+    let run_cluster = |port: u16, count: u16| {
+        let mut supervisor = start_supervisor(&mut command(format!("{port} --nodes {count}")));
+        signal(supervisor.0.id(), "TERM");
+        lines_of(supervisor.0.stderr.take()).collect::<String>()
+    };
+
+    assert_lacks_message(run_cluster(first, 3), "src/startup", "also has the data of");
+
+    // The user passes too few nodes, then another port, and then no `--nodes`.
+    assert_has(run_cluster(first, 2), &format!("does not start ({third})"));
+    assert_has(
+        run_cluster(other_first, 2),
+        &format!("does not start ({first}, {second}, {third})"),
+    );
+    let single_node = Server::spawn(command("0".into())).expect("the server starts");
+    single_node.wait_for_log(&format!("does not start ({first}, {second}, {third}, "));
+    drop(single_node);
+
+    // None of that locks out the right command.
+    assert_has(run_cluster(first, 3), "also has the data of a single node");
 }
 
 #[test]
