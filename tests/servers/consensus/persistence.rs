@@ -94,15 +94,19 @@ fn a_directory_of_the_other_replication_mode_is_refused_with_a_hint() {
     let mut raft = Node::raft().start();
     raft.kill();
     let failure = startup_failure(&["--data-dir", raft.directory().to_str().unwrap()]);
-    assert_has(&failure, "was written by a node that was started with --raft");
+    assert_has(&failure, "was written by a node that was started with --raft; add --raft");
     assert_has(&failure, HINT);
 
     let mut eventual = Node::disk().start();
     eventual.kill();
     let failure =
         startup_failure(&["--raft", "--data-dir", eventual.directory().to_str().unwrap()]);
-    assert_has(&failure, "was started without --raft");
+    assert_has(&failure, "was started without --raft; omit --raft");
     assert_has(&failure, HINT);
+
+    // The refused starts have not locked out the right command lines.
+    raft.restart();
+    eventual.restart();
 }
 
 /// A node without a disk would forget its vote in a restart, and could help to elect two leaders in
