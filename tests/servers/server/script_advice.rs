@@ -1,10 +1,11 @@
 //! Nodes that `run_server.sh` starts on the ports 8080 to 8082 do not always form a cluster. They
-//! then say what would make one, and that advice works.
+//! then say what would make one. A stopping node also says how to undo a join that has become a
+//! burden. All of that advice works.
 
 use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;
-use crate::common::{Server, assert_has, assert_lacks_message, wait_for_text};
+use crate::common::{Server, assert_has, assert_lacks_message, in_threads, signal, wait_for_text};
 
 const SEPARATE: &str = "this node has a data directory, so it does not join the node on port ";
 
@@ -66,6 +67,62 @@ fn a_raft_node_that_starts_first_says_which_node_to_start() {
     let _first = start_on_disk(&machine, &directories, 8080, &["--raft"]);
 
     wait_for_text("OK", || machine.query(8081, "PUT name Ada"));
+}
+
+#[test]
+fn a_stop_that_has_waited_for_a_dead_in_memory_member_says_how_to_forget_it() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let first = start_on_disk(&machine, &directories, 8080, &[]);
+    machine.join("8081", "Ada").kill();
+    assert_eq!(machine.query(8080, "PUT name Grace"), "OK\n");
+
+    let log = stop(first);
+
+    let command = rest_of_line(&log, "start it again and run ");
+    assert!(!command.contains(':'), "another node may have that address by then: {command}");
+    let _first = start_on_disk(&machine, &directories, 8080, &[]);
+    assert_eq!(machine.query(8080, command), "OK\n");
+    wait_for_text("1\n", || machine.query(8080, "INCR visits"));
+}
+
+/// A member with a directory can come back, and a `--peer` can be replaced. Either would then get
+/// the writes.
+#[test]
+fn a_stop_does_not_advise_forgetting_a_member_that_may_still_get_its_writes() {
+    in_threads(2, |index| {
+        let Some(machine) = ScriptMachine::create() else { return };
+        let directories = TempDir::new().unwrap();
+        let is_peer_durable = index == 0;
+        let (mut peer, first) = if is_peer_durable {
+            let first = start_on_disk(&machine, &directories, 8080, &[]);
+            (start_on_disk(&machine, &directories, 8081, &["--peer localhost:8080"]), first)
+        } else {
+            let peer = machine.start("8081");
+            (peer, start_on_disk(&machine, &directories, 8080, &["--peer localhost:8081"]))
+        };
+        wait_for_text("state=live", || machine.query(8080, "PEERS"));
+        peer.kill();
+        wait_for_text("OK", || machine.query(8080, "PUT name Grace"));
+
+        let log = stop(first);
+
+        assert_has(&log, "start the node again to replicate its data");
+    });
+}
+
+/// Presses Ctrl-C, and returns the node's whole log.
+fn stop(mut server: Server) -> String {
+    signal(server.pid(), "INT");
+    assert_eq!(server.exit_code(), Some(0));
+    server.wait_for_log("stopped by a signal");
+    server.log()
+}
+
+/// Returns what follows the first `prefix` in `log`, up to the end of its line.
+fn rest_of_line<'a>(log: &'a str, prefix: &str) -> &'a str {
+    let found = log.lines().find_map(|line| line.split_once(prefix));
+    found.unwrap_or_else(|| panic!("no {prefix:?} in {log}")).1
 }
 
 /// Starts a node whose data directory is the one for its port in `directories`.
