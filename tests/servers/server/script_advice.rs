@@ -8,6 +8,7 @@ use super::joined_by_script::ScriptMachine;
 use crate::common::{Server, assert_has, assert_lacks_message, in_threads, signal, wait_for_text};
 
 const SEPARATE: &str = "this node has a data directory, so it does not join the node on port ";
+const NO_MAJORITY: &str = "has no majority while this node";
 
 #[test]
 fn a_node_that_stays_separate_because_of_its_directory_names_the_peer_that_joins_it() {
@@ -109,6 +110,37 @@ fn a_stop_does_not_advise_forgetting_a_member_that_may_still_get_its_writes() {
 
         assert_has(&log, "start the node again to replicate its data");
     });
+}
+
+#[test]
+fn the_second_of_two_voters_says_at_its_stop_how_to_remove_it() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let _first = start_on_disk(&machine, &directories, 8080, &["--raft"]);
+    let second = start_on_disk(&machine, &directories, 8081, &["--raft"]);
+    wait_for_text("raft_voters:2", || machine.query(8081, "INFO"));
+
+    let log = stop(second);
+
+    assert_has(&log, NO_MAJORITY);
+    let command = rest_of_line(&log, "run: ./run_client.sh localhost:8080 ");
+    let second = start_on_disk(&machine, &directories, 8081, &["--raft"]);
+    wait_for_text("OK", || machine.query(8080, command));
+
+    second.wait_for_log("was removed from the cluster");
+    assert_lacks_message(stop(second), "src/tools", NO_MAJORITY);
+    wait_for_text("OK", || machine.query(8080, "PUT name Ada"));
+}
+
+#[test]
+fn one_of_three_voters_does_not_say_that_the_others_need_it() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let [_first, _second, third] =
+        [8080, 8081, 8082].map(|port| start_on_disk(&machine, &directories, port, &["--raft"]));
+    wait_for_text("raft_voters:3", || machine.query(8082, "INFO"));
+
+    assert_lacks_message(stop(third), "src/tools", NO_MAJORITY);
 }
 
 /// Presses Ctrl-C, and returns the node's whole log.
