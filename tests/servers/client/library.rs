@@ -11,7 +11,7 @@ use std::time::Duration;
 use kvstore::client::{Client, Response, Ttl};
 use kvstore::error::{Code, Error, Result};
 
-use super::mocks::start_mock_that_always_replies;
+use super::mocks::{start_mock_for_scans, start_mock_that_always_replies};
 use crate::common::{Server, assert_has, assert_like, free_port, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -147,6 +147,19 @@ fn a_scan_returns_each_matching_key_once() -> Result<()> {
 
     assert_eq!(keys.len(), expected.len());
     assert_eq!(BTreeSet::from_iter(keys), expected);
+    Ok(())
+}
+
+/// A page is empty if none of the keys that the server has examined for it match the pattern. A
+/// scan that ended there would miss a few matching keys among many others, and report no error.
+#[test]
+fn a_scan_continues_after_empty_pages() -> Result<()> {
+    const PAGES: &[&[&str]] = &[&[], &["user:1"], &[], &[], &["user:2", "user:3"], &[]];
+    let mut client = Client::connect(&start_mock_for_scans(PAGES))?;
+
+    let keys = client.scan("user:*").collect::<Result<Vec<_>>>()?;
+
+    assert_eq!(keys, [b"user:1", b"user:2", b"user:3"]);
     Ok(())
 }
 

@@ -67,3 +67,23 @@ pub fn start_mock_for_scripts(script_reply: &str, other_reply: &str) -> String {
     });
     format!("127.0.0.1:{port}")
 }
+
+/// Starts a mock whose replies to `SCAN` are these pages of keys. A cursor is an index into them.
+pub fn start_mock_for_scans(pages: &'static [&[&str]]) -> String {
+    let port = listen(move |stream| {
+        let mut stream = BufReader::new(stream);
+        while let Ok(Response::Array(request)) = Response::read(&mut stream) {
+            let Response::Bulk(cursor) = &request[1] else { panic!("no cursor in {request:?}") };
+            let index: usize = String::from_utf8_lossy(cursor).parse().unwrap();
+            let next_cursor = ((index + 1) % pages.len()).to_string();
+
+            let mut reply = format!("*2\r\n${}\r\n{next_cursor}\r\n", next_cursor.len());
+            reply += &format!("*{}\r\n", pages[index].len());
+            for key in pages[index] {
+                reply += &format!("${}\r\n{key}\r\n", key.len());
+            }
+            let _ = stream.get_mut().write_all(reply.as_bytes());
+        }
+    });
+    format!("127.0.0.1:{port}")
+}
