@@ -30,6 +30,13 @@ pub fn open_experiment(browser: &Browser, button: &str) {
     browser.click(button);
 }
 
+/// Clicks the current step's button as soon as its premise holds.
+#[track_caller]
+pub fn press_step_button(browser: &Browser) {
+    browser.wait_until("byId('experiment-run').ariaDisabled !== 'true'");
+    browser.click("#experiment-run");
+}
+
 /// Moves the page's clock a minute ahead, and redraws the page.
 pub fn let_a_minute_pass(browser: &Browser) {
     browser.run(
@@ -62,7 +69,7 @@ pub fn complete_step(browser: &Browser, title: &str) {
     if browser.eval("!byId('experiment-run').hidden") == true {
         let_a_minute_pass(browser);
         browser.wait_for_text(ADVICE, "");
-        browser.click("#experiment-run");
+        press_step_button(browser);
     }
 
     wait_until_complete(browser, title);
