@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::common::browser::Browser;
-use crate::common::{FAULT_INJECTION, RaftCluster};
+use crate::common::{FAULT_INJECTION, RaftCluster, assert_has};
 
 /// The selector of the line of advice.
 pub const ADVICE: &str = "#experiment-advice";
@@ -52,6 +52,7 @@ pub fn let_a_minute_pass(browser: &Browser) {
 pub fn do_step(browser: &Browser, progress: &str, title: &str) -> String {
     browser.wait_for_text("#experiment-progress", progress);
     assert_nothing_is_given_away(browser);
+    assert_instructions_lead_to_the_button(browser);
     complete_step(browser, title);
 
     assert_eq!(browser.text("#editor-message .bad"), "", "only the panel shows a refusal");
@@ -94,6 +95,20 @@ pub fn wait_until_complete(browser: &Browser, title: &str) {
     browser.wait_for_text("#experiment-title", &format!("✓ {title}"));
     assert_eq!(browser.eval("byId('experiment-next').disabled"), false);
     assert_eq!(browser.text(ADVICE), "");
+}
+
+/// A write from the editor or a terminal completes no step. So a step that writes must name its
+/// button, and the page must not suggest a command.
+#[track_caller]
+fn assert_instructions_lead_to_the_button(browser: &Browser) {
+    let label = browser.text("#experiment-run");
+    if label.starts_with("Store") {
+        assert_has(browser.text("#experiment-text"), &format!("Press “{label}”"));
+    }
+
+    let suggests_command =
+        "[...document.querySelectorAll('.command')].some(element => element.checkVisibility())";
+    assert_eq!(browser.eval(suggests_command), false);
 }
 
 /// Asserts that the page does not answer a question while the panel asks it.
