@@ -37,6 +37,27 @@ pub fn press_step_button(browser: &Browser) {
     browser.click("#experiment-run");
 }
 
+/// Double-clicks Next with the mouse. The second click hits whatever is at that place by then.
+pub fn double_click_next(browser: &Browser) {
+    let centre = browser.run(
+        "const { x, y, width, height } = byId('experiment-next').getBoundingClientRect();
+         return { x: x + width / 2, y: y + height / 2 };",
+    );
+
+    for click_count in [1, 2] {
+        for event_type in ["mousePressed", "mouseReleased"] {
+            let event = json!({
+                "type": event_type,
+                "button": "left",
+                "clickCount": click_count,
+                "x": centre["x"],
+                "y": centre["y"],
+            });
+            browser.devtools("Input.dispatchMouseEvent", &event);
+        }
+    }
+}
+
 /// Moves the page's clock a minute ahead, and redraws the page.
 pub fn let_a_minute_pass(browser: &Browser) {
     browser.run(
