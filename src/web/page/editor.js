@@ -98,6 +98,10 @@ function handleKeyFieldKeydown(event) {
   }
 
   event.preventDefault();
+  if (isForInputMethod(event)) {
+    return;
+  }
+
   if (isDirty()) {
     byId("value").focus();
   } else {
@@ -119,7 +123,7 @@ function initEditor() {
   byId("new").addEventListener("click", startNewKey);
   byId("name").addEventListener("keydown", handleKeyFieldKeydown);
   byId("value").addEventListener("keydown", event => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey) && !isForInputMethod(event)) {
       byId("put").click();
     }
   });

@@ -15,6 +15,7 @@
 //! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
 //! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
 //! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
+//! - The page leaves Enter and Escape to an input method that composes: `page_input_method.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - No preview, narrow cell or translator distorts a value: `page_values.rs`.
 //! - Only the user changes the node to which the editor sends: `page_node_choice.rs`.
@@ -49,6 +50,7 @@ mod page_detours;
 mod page_display;
 mod page_experiments;
 mod page_histories;
+mod page_input_method;
 mod page_late_responses;
 mod page_layout;
 mod page_node_choice;

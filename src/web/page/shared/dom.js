@@ -85,6 +85,12 @@ function syncChildren(parent, items, { keyOf, create, update = null }) {
   }
 }
 
+/** Whether a key belongs to an input method, which composes a word in a script such as Japanese. */
+function isForInputMethod(event) {
+  // Safari has already cleared `isComposing` for the key that ends the word, but still gives it this code.
+  return event.isComposing || event.keyCode === 229;
+}
+
 /** Shows the outcome of an action, which is a message or an `Error`. */
 function showOutcome(element, outcome) {
   const isError = outcome instanceof Error;
