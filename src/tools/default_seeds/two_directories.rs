@@ -21,7 +21,9 @@ struct DurableNode {
 
 impl DurableNode {
     fn knows(&self, other: &DurableNode) -> bool {
-        self.peers.iter().any(|row| row.contains(&other.id))
+        // A row's error can name a node that is no member, so only the field `id` counts.
+        let field = format!(" id={} ", other.id);
+        self.peers.iter().any(|row| row.contains(&field))
     }
 }
 

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 
 use super::joined_by_script::{SHARING_WARNING, ScriptMachine};
 use super::script_advice::start_on_disk;
-use crate::common::{assert_lacks_message, signal, wait_for_text, wait_until};
+use crate::common::{assert_has, assert_lacks_message, signal, wait_for_text, wait_until};
 
 const NOT_JOINING: &str = "not joining the node on port";
 
@@ -34,6 +34,25 @@ fn an_in_memory_node_joins_only_one_of_two_directories_and_says_how_to_merge_the
         let _merged = start_on_disk(&machine, &directories, higher, &[&option]);
         wait_for_text("Grace", || machine.query(lower, "GET name"));
     }
+}
+
+/// The first node's `PEERS` then names the new id on 8081, but in an error, and not as a member.
+#[test]
+fn an_in_memory_node_does_not_merge_a_directory_that_has_taken_the_port_of_a_member() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directories = TempDir::new().unwrap();
+    let other_directories = TempDir::new().unwrap();
+    let _first = start_on_disk(&machine, &directories, 8080, &[]);
+    let mut member = start_on_disk(&machine, &directories, 8081, &["--peer localhost:8080"]);
+    wait_for_text("state=live", || machine.query(8080, "PEERS"));
+    member.kill();
+    let _unrelated = start_on_disk(&machine, &other_directories, 8081, &[]);
+    wait_for_text("but found", || machine.query(8080, "PEERS"));
+
+    let third = machine.start("8082");
+
+    assert_has(&third.printed, "one cluster with localhost:8080\n");
+    third.wait_for_log(NOT_JOINING);
 }
 
 #[test]
