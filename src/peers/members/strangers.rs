@@ -78,8 +78,8 @@ impl MemberList {
     pub(in crate::peers) fn clear_identity_mismatch(&mut self, id: NodeId, address: &str) {
         if self.is_reported_stranger(id) {
             info!(
-                "{} and this node are now in one cluster, so the earlier warning of data loss, \
-                 which named that peer, no longer applies",
+                "{} and this node are now in one cluster, so the earlier warning of data loss is \
+                 withdrawn, unless this node has really lost a data directory",
                 escape_text(address)
             );
         }
