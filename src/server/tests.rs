@@ -300,7 +300,7 @@ fn a_long_poll_ends_when_its_value_expires_and_not_when_it_is_removed() {
     stream.read_to_string(&mut response).unwrap();
 
     assert!(response.starts_with("HTTP/1.1 404"), "{response}");
-    let is_stored = server.node.store.get(key.as_bytes(), |value| value.is_some()).0;
+    let is_stored = server.node.store.value(key.as_bytes()).is_some();
     assert!(is_stored, "the long poll has waited for the removal");
     stop_and_assert_released(server);
 }

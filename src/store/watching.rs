@@ -247,7 +247,7 @@ mod tests {
         thread::spawn(move || {
             let store = KeyValueStore::new();
             let tracker = track(&store);
-            store.get(KEY, |_| drop(tracker));
+            store.with_entry(KEY, |_| drop(tracker));
             sender.send(()).expect("the test is waiting");
         });
 

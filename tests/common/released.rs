@@ -29,13 +29,6 @@ pub fn previous_release() -> Option<&'static Path> {
     binary_or_skip(BINARY.get_or_init(|| build_commit(find_commit("previous_release"))))
 }
 
-/// Like [`previous_release`], for version 0.5, the oldest from which a rolling upgrade must work.
-pub fn oldest_release() -> Option<&'static Path> {
-    static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-
-    binary_or_skip(BINARY.get_or_init(|| build_commit(find_commit("oldest_release"))))
-}
-
 fn find_commit(name: &str) -> &'static str {
     let hash = COMMITS.lines().find_map(|line| line.strip_prefix(name));
     hash.expect("commits.txt names this release").trim()

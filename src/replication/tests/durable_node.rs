@@ -171,6 +171,5 @@ fn data_command<'a>(parser: &'a Parser, request: &'a [u8]) -> Result<DataCommand
 }
 
 fn has_value(store: &KeyValueStore, key: &str) -> bool {
-    let (has_value, _position) = store.get(key.as_bytes(), |current| current.is_some());
-    has_value
+    store.value(key.as_bytes()).is_some()
 }

@@ -1,8 +1,6 @@
 //! The parts of a random call: the method of the node, the key, and the action.
 
-use kvstore::command::operation::{
-    Action, Expiry, ExpiryCondition, Mutation, Operation, ResultKind,
-};
+use kvstore::command::operation::{Action, Expiry, ExpiryCondition, Mutation, ResultKind};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::node::ConnectionState;
 use kvstore::node::transaction::Watched;
@@ -20,81 +18,45 @@ pub enum Method {
     ExecuteMany,
     ExecuteManyWithoutResults,
     ExecuteWatched,
-    // The others are deprecated.
-    Operate,
-    OperateIf,
-    OperateAll,
-    ChangeAll,
-    TransactFor,
 }
 
 impl Method {
-    pub const ALL: [Method; 10] = [
+    pub const ALL: [Method; 5] = [
         Method::Execute,
         Method::ExecuteIfVersion,
         Method::ExecuteMany,
         Method::ExecuteManyWithoutResults,
         Method::ExecuteWatched,
-        Method::Operate,
-        Method::OperateIf,
-        Method::OperateAll,
-        Method::ChangeAll,
-        Method::TransactFor,
     ];
 
     pub fn takes_one_operation(self) -> bool {
-        matches!(self, Method::Execute | Method::Operate) || self.compares_version()
-    }
-
-    pub fn compares_version(self) -> bool {
-        matches!(self, Method::ExecuteIfVersion | Method::OperateIf)
-    }
-
-    /// Returns whether the method would take `operation` for a `FLUSHALL`.
-    #[allow(deprecated)]
-    pub fn reads_as_flush(self, operation: &Operation) -> bool {
-        let is_deprecated = matches!(
-            self,
-            Method::Operate
-                | Method::OperateIf
-                | Method::OperateAll
-                | Method::ChangeAll
-                | Method::TransactFor
-        );
-        is_deprecated && *operation == Operation::FLUSH
+        matches!(self, Method::Execute | Method::ExecuteIfVersion)
     }
 
     /// Calls the method. One that compares a version gets the current one, so it must execute.
-    #[allow(deprecated)]
     pub fn call(
         self,
         node: &Node,
         steps: &[Mutation],
         state: &mut ConnectionState,
     ) -> Result<(), Error> {
-        let operations: Vec<Operation> =
-            steps.iter().map(|step| *step.operation().unwrap_or(&Operation::FLUSH)).collect();
-        let first = &operations[0];
         let watched = &Watched::default();
         let wants_results = self != Method::ExecuteManyWithoutResults;
 
-        let mut version = None;
-        if self.compares_version() {
-            version = node.get_record(first.key, state, |record| Some(record?.version))?;
-        }
+        let only_operation = || steps[0].operation().expect("an operation on a key");
 
         match self {
-            Method::Execute => drop(node.execute(first, state)?),
-            Method::ExecuteIfVersion => assert!(node.execute_if_version(version, first, state)?),
+            Method::Execute => drop(node.execute(only_operation(), state)?),
+            Method::ExecuteIfVersion => {
+                let operation = only_operation();
+                let version =
+                    node.get_record(operation.key, state, |record| Some(record?.version))?;
+                assert!(node.execute_if_version(version, operation, state)?);
+            }
             Method::ExecuteMany | Method::ExecuteManyWithoutResults => {
                 drop(node.execute_many(steps, wants_results, state)?);
             }
             Method::ExecuteWatched => drop(node.execute_watched(watched, steps, state)?),
-            Method::Operate => drop(node.operate(first, state)?),
-            Method::OperateIf => assert!(node.operate_if(version, first, state)?),
-            Method::OperateAll => drop(node.operate_all(&operations, wants_results, state)?),
-            Method::ChangeAll => drop(node.change_all(&operations, wants_results, state)?),
-            Method::TransactFor => drop(node.transact_for(watched, &operations, state)?),
         }
         Ok(())
     }

@@ -104,9 +104,6 @@ impl Trial {
         let missing_key = self.make_key(KeyLength::Short);
 
         let operation = Operation { key: &key, action };
-        if method.reads_as_flush(&operation) {
-            return;
-        }
         if is_valid_key(&key) && self.random.one_in(2) {
             self.call(Method::Execute, &[Mutation::Key(Operation::put(&key, b"1"))], &missing_key);
         }
@@ -247,10 +244,11 @@ impl Trial {
             !is_valid_key(operation.key) || value_of(&operation.action).len() > VALUE_BYTES_MAX
         });
         let needs_raft =
-            method.compares_version() || steps.iter().any(Mutation::is_read_modify_write);
+            method == Method::ExecuteIfVersion || steps.iter().any(Mutation::is_read_modify_write);
 
         // A compare-and-set returns no result, so it has to fail in place of its operation.
-        let reports_its_result = method.compares_version() && self.is_inapplicable(&steps[0]);
+        let reports_its_result =
+            method == Method::ExecuteIfVersion && self.is_inapplicable(&steps[0]);
 
         exceeds_a_limit || reports_its_result || (needs_raft && self.setup == Setup::EventualPair)
     }

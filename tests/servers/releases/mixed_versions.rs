@@ -1,8 +1,5 @@
 //! The previous release and this version work together in one cluster, and open each other's data
 //! directories. So a rolling upgrade, or a rollback, loses no write and resurrects no deleted key.
-//!
-//! "Previous" moves with every release. A test that needs a node without some feature therefore
-//! runs the oldest supported release, and has `version_0_5` in its name.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +10,7 @@ use std::time::{Duration, Instant};
 use kvstore::client::Client;
 
 use crate::common::delayed_nodes::Proxy;
-use crate::common::released::{oldest_release, previous_release};
+use crate::common::released::previous_release;
 use crate::common::{
     FAST_ELECTIONS, MIB, Node, RaftCluster, assert_ok, assert_within, binary, client, in_threads,
     poll, put_all, put_keys, query, replication_number, start_linked, under_load, wait_for_field,
@@ -101,52 +98,6 @@ fn a_follower_of_the_previous_release_takes_large_append_entries() {
 }
 
 #[test]
-#[ignore = "builds the oldest supported release"]
-fn a_follower_of_version_0_5_takes_large_append_entries() {
-    let Some(old) = oldest_release() else { return };
-    check_large_append_entries(old);
-}
-
-/// An operator may skip releases.
-#[test]
-#[ignore = "builds the oldest supported release"]
-fn a_rolling_upgrade_from_version_0_5_works_in_both_modes() {
-    let Some(old) = oldest_release() else { return };
-    let steps = [0, 1, 2].map(|index| (index, binary()));
-
-    let mut nodes = start_disk_nodes([old; 3]);
-    check_replacements_under_load(&mut nodes, &steps);
-    wait_until_tombstones_are_dropped(&nodes);
-    drop(nodes);
-
-    let mut cluster = start_raft_nodes([old; 3]);
-    check_replacements_under_load(&mut cluster.nodes, &steps);
-    cluster.wait_for_voters(3);
-    cluster.wait_until_converged();
-}
-
-/// A follower forwards `RENAME` as a transaction, so the leader need not know the command.
-#[test]
-#[ignore = "builds the oldest supported release"]
-fn a_new_follower_renames_through_a_leader_of_version_0_5() {
-    let Some(old) = oldest_release() else { return };
-    let new = binary();
-
-    // The first node creates the cluster. The default election timeout lets it stay the leader.
-    let nodes = [old, new].map(|program| Node::raft().with_program(Command::new(program)));
-    let cluster = RaftCluster::from_nodes(nodes);
-    let mut leader = cluster[0].connect();
-    let mut follower = cluster[1].connect();
-
-    let refusal = leader.query("RENAME a b");
-    assert!(refusal.contains("unknown command"), "{refusal}");
-
-    follower.check("SET a 1 PXAT 99999999999999; RENAME a b -> +OK; +OK");
-    leader.check("MGET a b; PEXPIRETIME b -> [nil, '1']; :99999999999999");
-    assert_eq!(leader.info("role"), "master");
-}
-
-#[test]
 #[ignore = "builds the released version"]
 fn no_script_on_a_busy_key_starves_under_a_leader_of_either_version() {
     let Some(old) = previous_release() else { return };
@@ -154,18 +105,6 @@ fn no_script_on_a_busy_key_starves_under_a_leader_of_either_version() {
 
     assert_eq!(count_starved_scripts(new, old), 0);
     assert_eq!(count_starved_scripts(old, new), 0);
-}
-
-/// As a leader, version 0.5 takes a forwarded script for a transaction that conflicts. As a
-/// follower, it forwards none. So scripts may starve, but none may be lost or repeated.
-#[test]
-#[ignore = "builds the oldest supported release"]
-fn scripts_on_a_busy_key_count_exactly_beside_version_0_5() {
-    let Some(old) = oldest_release() else { return };
-    let new = binary();
-
-    count_starved_scripts(old, new);
-    count_starved_scripts(new, old);
 }
 
 #[test]

@@ -185,9 +185,7 @@ impl Cluster {
             }
 
             let written = self.history.writes[&version].write.value.map(Value::to_bytes);
-            let (is_intact, _log_position) = node.store.get(key.as_bytes(), |current| {
-                current.map(|current| current.value) == written.as_deref()
-            });
+            let is_intact = node.store.value(key.as_bytes()) == written;
             assert!(is_intact, "{key} {version:?} does not have the value that was written");
 
             versions.insert(key, version);
