@@ -43,8 +43,7 @@ impl ScriptReply {
     pub fn error(text: &[u8]) -> Self {
         let mut line = to_single_line(text);
 
-        // Clients repeat a script after such an error, and so do followers of version 0.10. But
-        // this one may have written.
+        // Clients repeat a script after such an error, but this one may have written.
         if line.starts_with(Code::ClusterDown.resp_prefix()) && promises_no_change(&line) {
             line.push_str(", according to the script");
         }

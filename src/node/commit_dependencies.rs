@@ -31,7 +31,7 @@ use std::mem;
 use log::trace;
 
 use super::admission::read_only_error;
-use crate::base::error::{Code, NOTHING_CHANGED, OUTCOME_UNKNOWN, Result};
+use crate::base::error::{Code, Outcome, Result};
 use crate::base::types::LogPosition;
 use crate::config::FsyncPolicy;
 use crate::durability::write_ahead_log::WriteAheadLog;
@@ -117,10 +117,12 @@ impl CommitDependencies {
         match log.is_any_in_doubt(keys) {
             Some(true) => {
                 let reason = log.read_only_reason().unwrap_or_default();
-                let outcome = "the last write to this key may not have reached the disk, so its \
-                               value cannot be served; read it from another node, or retry when \
-                               the disk has recovered";
-                return Err(read_only_error(Code::ClusterDown, reason, outcome));
+                let reason = format!(
+                    "{reason} (the last write to this key may not have reached the disk, so its \
+                     value cannot be served; read it from another node, or retry when the disk has \
+                     recovered)"
+                );
+                return Err(read_only_error(Code::ClusterDown, reason, Outcome::NotApplied));
             }
             // These keys are durable. The shard's position may belong to another key, which is not.
             Some(false) => {}
@@ -175,18 +177,19 @@ impl CommitDependencies {
         let needs_fsync = fsync_position > 0 && !log.is_synced(fsync_position);
         if needs_fsync && let Err(error) = log.fsync() {
             if self.has_client_writes() {
-                return Err(read_only_error(Code::BecameReadOnly, error, OUTCOME_UNKNOWN));
+                return Err(read_only_error(Code::BecameReadOnly, error, Outcome::Unknown));
             }
-            return Err(read_only_error(Code::ClusterDown, error, "cannot reply to this peer"));
+            let reason = format!("{error} (cannot reply to this peer)");
+            return Err(read_only_error(Code::ClusterDown, reason, Outcome::NotApplied));
         }
 
         let position = self.position;
         if let Err(error) = log.persist(position) {
             if has_written {
-                return Err(read_only_error(Code::BecameReadOnly, error, OUTCOME_UNKNOWN));
+                return Err(read_only_error(Code::BecameReadOnly, error, Outcome::Unknown));
             }
             let reason = format!("{error}; the reply would rely on a write that may be lost");
-            return Err(read_only_error(Code::ClusterDown, reason, NOTHING_CHANGED));
+            return Err(read_only_error(Code::ClusterDown, reason, Outcome::NothingChanged));
         }
 
         // An operator needs listings to free a full disk, so they are sent even if this fails.

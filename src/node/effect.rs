@@ -27,7 +27,7 @@
 //! An error that a Lua script raises is the script's result, and promises nothing. And every reply
 //! to `EXEC` means that the transaction has ended, even an error.
 
-use crate::base::error::{Code, NOTHING_CHANGED, OUTCOME_UNKNOWN, Refusal, strip_promise};
+use crate::base::error::{Code, Outcome, Refusal};
 
 /// What one request has done to the data so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Effect {
 }
 
 fn is_outcome_unknown(error: &Refusal) -> bool {
-    matches!(error.code, Code::OutcomeUnknown | Code::BecameReadOnly)
+    error.outcome == Outcome::Unknown
 }
 
 /// Rewords `error` for a request that may have changed something before it failed.
@@ -131,13 +131,12 @@ pub(super) fn outcome_unknown(error: Refusal) -> Refusal {
     }
 
     // The message may end with a promise that holds only for the step that has failed.
-    let cause = strip_promise(&error.message).unwrap_or(&error.message);
+    let cause = error.cause();
 
-    let message = format!(
-        "{OUTCOME_UNKNOWN}: the request may have taken effect, in whole or in part, so retry only \
-         if it is safe to execute twice. It failed with: {cause}"
-    );
-    Refusal { code: Code::OutcomeUnknown, message }
+    Refusal::outcome_unknown(format!(
+        "the request may have taken effect, in whole or in part, so retry only if it is safe to \
+         execute twice. It failed with: {cause}"
+    ))
 }
 
 /// Rewords the `error` of a batch for a request in it that has changed nothing.
@@ -146,11 +145,9 @@ pub(crate) fn nothing_changed(error: Refusal) -> Refusal {
         return error;
     }
 
-    let message = format!(
-        "this node could not confirm a write in the same pipeline, on which this reply may depend \
-         ({NOTHING_CHANGED})"
-    );
-    Refusal { code: Code::ClusterDown, message }
+    let cause =
+        "this node could not confirm a write in the same pipeline, on which this reply may depend";
+    Refusal::with_outcome(Code::ClusterDown, cause, Outcome::NothingChanged)
 }
 
 #[cfg(test)]
@@ -158,7 +155,7 @@ mod tests {
     use super::*;
 
     fn not_stored() -> Refusal {
-        Refusal { code: Code::ClusterDown, message: "no leader (not stored)".into() }
+        Refusal::with_outcome(Code::ClusterDown, "no leader", Outcome::NotStored)
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl ReplyEncoder<'_> {
 
     /// Writes an error.
     pub fn error(&mut self, refusal: &Refusal) {
-        let Refusal { code, message } = refusal;
+        let Refusal { code, message, .. } = refusal;
         let line = match self.format {
             ReplyFormat::Line => format!("ERROR {message}\n"),
             ReplyFormat::Resp2 | ReplyFormat::Resp3 => {

@@ -15,7 +15,7 @@
 use std::collections::{HashMap, hash_map};
 
 use super::{Action, Change, CurrentValue, Mutation, OpResult, Operation};
-use crate::base::error::{Error, NOT_STORED, Result};
+use crate::base::error::{Code, Error, Result};
 use crate::base::hasher::KeyHashBuilder;
 
 /// The most bytes that the records of an atomic request may take, and likewise its results.
@@ -248,10 +248,11 @@ pub fn check_atomic_limits(request_bytes: usize, count: usize) -> Result<()> {
 
 /// Returns the error for a request that exceeds [`ATOMIC_BYTES_MAX`] or [`ATOMIC_OPS_MAX`].
 pub fn too_large_error() -> Error {
-    Error::refused(format!(
+    Error::not_stored(
+        Code::General,
         "request too large to execute atomically: it may read or write at most 64 MiB, or a \
-         million keys ({NOT_STORED})"
-    ))
+         million keys",
+    )
 }
 
 #[cfg(test)]

@@ -344,7 +344,7 @@ fn is_token_byte(byte: &u8) -> bool {
 /// An error that closes the connection. The body of the request has not been consumed, so the start
 /// of the next request is unknown.
 fn fatal_http_error(status: &'static str, message: impl Into<String>) -> Error {
-    Error::Protocol(Refusal { code: Code::Http(status), message: message.into() })
+    Error::Protocol(Refusal::new(Code::Http(status), message))
 }
 
 fn malformed_request_line_error() -> Error {
