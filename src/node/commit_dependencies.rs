@@ -41,8 +41,8 @@ use crate::durability::write_ahead_log::WriteAheadLog;
 #[derive(Debug, Default)]
 pub struct CommitDependencies {
     /// Whether the client has sent `READONLY`. See [`Self::allows_stale_reads`]. This field is kept
-    /// from batch to batch, and has nothing to do with a log that is read-only after a disk error.
-    pub is_read_only: bool,
+    /// from batch to batch.
+    pub(super) allows_stale_reads: bool,
     /// The position up to which the log must be as durable as the fsync policy promises.
     ///
     /// Every read raises this to the position of its shard. That includes a miss, which may be the
@@ -77,7 +77,7 @@ impl CommitDependencies {
     /// the read gate of a node whose missing data may never arrive.
     #[inline]
     pub fn allows_stale_reads(&self) -> bool {
-        self.is_read_only
+        self.allows_stale_reads
     }
 
     /// Makes the batch's replies wait until the log is durable up to `position`.
@@ -164,7 +164,8 @@ impl CommitDependencies {
     /// Returns the dependencies of the current batch, and resets `self` for the next one.
     #[inline]
     pub(super) fn take(&mut self) -> Self {
-        let next = CommitDependencies { is_read_only: self.is_read_only, ..Self::default() };
+        let next =
+            CommitDependencies { allows_stale_reads: self.allows_stale_reads, ..Self::default() };
         mem::replace(self, next)
     }
 

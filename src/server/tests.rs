@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -13,7 +13,6 @@ use super::NodeServer;
 use crate::base::error::Error;
 use crate::base::locks::poll;
 use crate::base::metrics;
-use crate::base::test_logger::on_warning;
 use crate::client::{Client, Response};
 use crate::config::{Configuration, FsyncPolicy};
 use crate::node::expiry::tests::{key_with_late_removal, postpone_removal};
@@ -252,23 +251,6 @@ fn a_failed_start_closes_the_port() {
 
     assert_eq!(result.unwrap_err().to_string(), "damaged");
     assert!(TcpStream::connect(address).is_err());
-}
-
-#[test]
-fn only_node_new_warns_about_ignored_settings() {
-    let (sender, logged) = mpsc::channel();
-    on_warning(move |warning| sender.send(warning).unwrap());
-    let directory = TempDir::new().unwrap();
-
-    Node::new(in_memory());
-    Node::placeholder(in_raft_mode(&directory));
-    Node::new(in_raft_mode(&directory));
-
-    let mut warnings: Vec<String> = logged.try_iter().collect();
-    warnings.retain(|warning| warning.contains("call Node::open"));
-    assert_eq!(warnings.len(), 2, "{warnings:?}");
-    assert!(warnings[0].contains("ignores data_dir"));
-    assert!(warnings[1].contains("ignores raft.is_on"));
 }
 
 #[test]

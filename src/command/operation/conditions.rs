@@ -45,8 +45,6 @@ impl Expiry {
 }
 
 /// What must be true of a value's old expiry for the value to get a new one.
-///
-/// The order of the variants is part of the encoding of a Raft proposal, so add new ones last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryCondition {
     /// No condition.

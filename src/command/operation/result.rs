@@ -104,8 +104,6 @@ pub fn map<const N: usize>(fields: [(&str, OpResult); N]) -> OpResult {
 }
 
 /// What an operation returns.
-///
-/// The order of the variants is part of the encoding of a Raft proposal, so add new ones last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultKind {
     /// `OK` if the operation succeeded, and null otherwise.

@@ -15,6 +15,7 @@ use crate::durability::Durability;
 use crate::durability::tests::disk_model::ModelDisk;
 use crate::durability::tests::{configuration, recover_store};
 use crate::durability::write_ahead_log::WriteAheadLog;
+use crate::lua::Interpreter;
 use crate::node::peer_requests::PeerSession;
 use crate::node::transaction::Watched;
 use crate::node::{ConnectionState, Node};
@@ -65,8 +66,15 @@ impl DurableNode {
         let manager = Arc::clone(&replication.manager);
         let replicator = Arc::new(EventualReplicator::new(manager, threads));
         let settings = Settings::default();
-        let node =
-            Node::from_parts(configuration, settings, OWN, store, Some(durability), replicator);
+        let node = Node::from_parts(
+            configuration,
+            settings,
+            OWN,
+            store,
+            Some(durability),
+            replicator,
+            Box::new(Interpreter::default()),
+        );
         node.serving.open();
         DurableNode { node, replication, disk, log }
     }

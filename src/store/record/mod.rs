@@ -65,10 +65,6 @@ pub(super) const EXPIRY_UPDATE: u32 = 1 << 29;
 /// The whole `value_len` of a tombstone in format 1.
 const FORMAT_1_TOMBSTONE: u32 = u32::MAX;
 
-/// The longest key or value that an [`Entry`] can safely hold, because its length stays below the
-/// flags that an entry reads. [`Record::decode`] accepts far less.
-pub(crate) const ENCODED_LEN_MAX: usize = EXPIRY_FOLLOWS as usize - 1;
-
 // No valid length reaches into the flags.
 const _: () = assert!(VALUE_BYTES_MAX < EXPIRY_UPDATE as usize);
 

@@ -118,11 +118,18 @@ fn a_typed_method_is_not_queued_in_a_transaction() -> Result<()> {
     let mut client = Client::connect(&server.address())?;
 
     client.command(["MULTI"])?;
-    let typed_result = client.put_if_absent("lock", "alice");
+    let typed_results = [
+        client.put_if_absent("lock", "alice").map(drop),
+        client.put("name", "Dylan"),
+        client.get("name").map(drop),
+        client.delete("name"),
+    ];
     client.command(["INCR", "visits"])?;
     let replies = client.command(["EXEC"])?;
 
-    assert!(matches!(typed_result, Err(Error::Usage(_))), "{typed_result:?}");
+    for result in typed_results {
+        assert!(matches!(result, Err(Error::Usage(_))), "{result:?}");
+    }
     assert_eq!(replies, Response::Array(vec![Response::Integer(1)]));
     Ok(())
 }

@@ -1,10 +1,8 @@
-//! Requests beyond a limit: those that a program may rely on, and those that could overflow.
+//! Requests beyond a limit are refused, and none overflows.
 
 use std::time::Duration;
 
-use kvstore::command::operation::{
-    Action, Expiry, ExpiryCondition, Mutation, OpResult, Operation, ResultKind,
-};
+use kvstore::command::operation::{Action, Mutation, OpResult, Operation};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::error::Code;
 use kvstore::node::ConnectionState;
@@ -15,89 +13,25 @@ use crate::common::{MIB, WAIT_TIMEOUT, assert_has, start_in_process, wait_until}
 
 const LONG_KEY: &[u8] = &[b'k'; KEY_BYTES_MAX + 1];
 
-/// The key cannot have a value, so none of these actions creates a record.
 #[test]
-fn a_key_that_is_too_long_is_missing_for_an_action_that_needs_a_value() {
-    let answer = ResultKind::Flag;
-    let actions = [
-        Action::Read(answer),
-        Action::SetExpiry { expiry: Expiry::Never, only: ExpiryCondition::Always, answer },
-        Action::Set { value: b"v", expiry: Expiry::Never, must_exist: Some(true), answer },
-        Action::Delete { only: Some(b"v"), answer },
-    ];
-
-    for setup in [Setup::LoneOnDisk, Setup::RaftLeader] {
-        let cluster = Cluster::start(setup);
-        for action in actions {
-            let result = execute(cluster.node(), Operation { key: LONG_KEY, action });
-            assert_eq!(result, Ok(OpResult::Integer(0)), "{setup:?}: {action:?}");
-        }
-
-        // Only eventual mode records the delete of a missing key.
-        let result = execute(cluster.node(), Operation::delete(LONG_KEY));
-        if setup == Setup::RaftLeader {
-            assert_eq!(result, Ok(OpResult::Integer(0)));
-        } else {
-            assert_eq!(result, Err("key too long: 65537 bytes, at most 65536".into()));
-        }
-    }
-}
-
-#[test]
-fn a_lone_node_in_memory_stores_a_key_that_is_too_long_but_no_empty_one() {
-    let cluster = Cluster::start(Setup::LoneInMemory);
-    let node = cluster.node();
-
-    assert_eq!(execute(node, Operation::put(LONG_KEY, b"v")), Ok(OpResult::Ok));
-    assert_eq!(execute(node, Operation::delete(LONG_KEY)), Ok(OpResult::Integer(1)));
-
-    assert_eq!(execute(node, Operation::put(b"", b"v")), Err("key is empty".into()));
-}
-
-/// Such a node may have stored the key before its peer joined.
-#[test]
-fn an_in_memory_node_with_a_peer_only_reads_a_key_that_is_too_long() {
-    let cluster = Cluster::start(Setup::EventualPair);
-    let answer = ResultKind::Flag;
-    let action = Action::SetExpiry { expiry: Expiry::Never, only: ExpiryCondition::Always, answer };
-
-    let read = execute(cluster.node(), Operation::read(LONG_KEY, answer));
-    let change = execute(cluster.node(), Operation { key: LONG_KEY, action });
-
-    assert_eq!(read, Ok(OpResult::Integer(0)));
-    assert_has(change.unwrap_err(), "key too long");
-}
-
-#[test]
-fn a_value_that_is_too_long_does_not_replace_an_existing_one() {
-    let cluster = Cluster::start(Setup::LoneOnDisk);
-    execute(cluster.node(), Operation::put(b"k", b"v")).unwrap();
-
+fn every_kind_of_node_refuses_a_key_or_a_value_beyond_the_limits() {
     // Zeros that are never read take no memory.
-    let value = &vec![0; VALUE_BYTES_MAX + 1];
-    let answer = ResultKind::Flag;
-    let action = Action::Set { value, expiry: Expiry::Never, must_exist: Some(true), answer };
-    let result = execute(cluster.node(), Operation { key: b"k", action });
+    let long_value = &vec![0; VALUE_BYTES_MAX + 1];
 
-    assert_has(result.unwrap_err(), "value too long");
-}
+    for setup in [Setup::LoneInMemory, Setup::LoneOnDisk, Setup::EventualPair, Setup::RaftLeader] {
+        let cluster = Cluster::start(setup);
+        execute(cluster.node(), Operation::put(b"k", b"v")).unwrap();
 
-#[test]
-#[ignore = "stores a value of 64 MiB"]
-fn a_lone_node_in_memory_stores_any_value_whose_length_fits_into_a_record_in_ci() {
-    const GIB: usize = 1024 * MIB;
-
-    let cluster = Cluster::start(Setup::LoneInMemory);
-    let node = cluster.node();
-
-    let long_value = vec![b'v'; VALUE_BYTES_MAX + 1];
-    assert_eq!(execute(node, Operation::put(b"k", &long_value)), Ok(OpResult::Ok));
-
-    // This length would set a flag of the record's header.
-    let result = execute(node, Operation::put(b"k", &vec![0; GIB]));
-    assert_has(result.unwrap_err(), "value too long");
-
-    assert!(read(node, b"k").unwrap().is_some_and(|stored| stored.value == long_value));
+        for (operation, reason) in [
+            (Operation::put(b"", b"v"), "key is empty"),
+            (Operation::put(LONG_KEY, b"v"), "key too long: 65537 bytes, at most 65536"),
+            (Operation::delete(LONG_KEY), "key too long"),
+            (Operation::put(b"k", long_value), "value too long"),
+        ] {
+            assert_has(execute(cluster.node(), operation).unwrap_err(), reason);
+        }
+        assert!(read(cluster.node(), b"k").unwrap().is_some_and(|stored| stored.value == b"v"));
+    }
 }
 
 /// The sum of the two estimates must not wrap around to a size that fits.

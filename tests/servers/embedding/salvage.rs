@@ -1,60 +1,49 @@
-//! The command line refuses `--salvage` with `--raft`, but a program that embeds a single node may
-//! set both. Wherever the files are damaged, that program must get its readable keys, and no panic.
-//! A damaged node that may have peers is refused, because it could break its promises to them.
+//! A program that embeds a damaged Raft node calls `Node::force_new_cluster` with `salvage`.
+//! Wherever the files are damaged, it must get its readable keys, and no panic.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use kvstore::config::FsyncPolicy;
 use kvstore::{Client, Configuration, Error, Node, NodeServer};
 use tempfile::TempDir;
 
 use super::cluster::wait_until_unlocked;
-use crate::common::disk::directory_contents;
-use crate::common::{MIB, WAIT_TIMEOUT, assert_has, free_port, wait_until};
+use crate::common::{MIB, WAIT_TIMEOUT, assert_has, wait_until};
 
 /// Each is stored with its own name as the value, and in a frame of its own.
 const KEYS: [&str; 3] = ["first-key", "middle-key", "last-key"];
 
 #[test]
-fn a_node_whose_last_entry_is_damaged_starts_with_the_others() {
-    let directory = TempDir::new().unwrap();
-    let configuration = store_keys_and_damage(directory.path(), "last-key");
+fn a_new_cluster_has_the_entries_around_a_damaged_one() {
+    for damaged_key in ["middle-key", "last-key"] {
+        let directory = TempDir::new().unwrap();
+        let configuration = store_keys_and_damage(directory.path(), damaged_key);
 
-    assert_eq!(start_and_list_keys(&configuration), ["first-key", "middle-key"]);
+        salvage(&configuration).unwrap();
+
+        let mut other_keys = KEYS.to_vec();
+        other_keys.retain(|key| *key != damaged_key);
+        assert_eq!(start_and_list_keys(&configuration), other_keys);
+    }
 }
 
-/// The entries before the gap include the only list of members. Without it, the node would try to
-/// create a new cluster on top of its log.
+/// The new list of members needs an address that could be dialed, or it would be unreadable.
 #[test]
-fn a_node_with_a_gap_in_its_log_gets_an_error_whose_advice_works() {
+fn a_new_cluster_needs_an_address() {
     let directory = TempDir::new().unwrap();
-    let configuration = store_keys_and_damage(directory.path(), "middle-key");
+    let mut configuration = store_keys_and_damage(directory.path(), "middle-key");
+    configuration.replication.advertise = None;
 
-    let Err(error) = start(&configuration) else { panic!("the node has started without members") };
-    assert_has(error.to_string(), "call Node::force_new_cluster");
-
-    wait_until_unlocked(directory.path());
-    assert_eq!(Node::check(&configuration).unwrap_err().to_string(), error.to_string());
-
-    // The new list of members needs an address that could be dialed, or it would be unreadable.
-    wait_until_unlocked(directory.path());
-    assert_has(Node::force_new_cluster(&configuration).unwrap_err().to_string(), "other than 0");
-
-    wait_until_unlocked(directory.path());
-    Node::force_new_cluster(&Configuration { port: free_port(), ..configuration.clone() }).unwrap();
-
-    assert_eq!(start_and_list_keys(&configuration), ["first-key", "last-key"]);
+    assert_has(salvage(&configuration).unwrap_err().to_string(), "other than 0");
 }
 
-/// The first frame of a snapshot has the members and the position in the log. Without them, the
-/// node would start a new log at entry 1, and its writes would lose to the keys of later frames.
+/// The first frame of a snapshot has the members and the position in the log. If the new
+/// cluster began at entry 1 without them, its writes would lose to the keys of later frames.
 #[test]
-fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
+fn keys_that_are_salvaged_without_a_log_can_be_overwritten() {
     let directory = TempDir::new().unwrap();
-    let mut configuration = salvage_configuration(directory.path());
-    configuration.replication.advertise = Some("only-member:1".into());
+    let configuration = raft_configuration(directory.path());
 
     // These values do not fit into one frame.
     let server = start(&configuration).unwrap();
@@ -68,16 +57,7 @@ fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
     Node::force_new_cluster(&configuration).unwrap();
     damage(directory.path(), "only-member");
 
-    let Err(error) = Node::open(configuration.clone()) else {
-        panic!("the node has opened without members")
-    };
-    assert_has(error.to_string(), "call Node::force_new_cluster");
-
-    wait_until_unlocked(directory.path());
-    assert_eq!(Node::check(&configuration).unwrap_err().to_string(), error.to_string());
-
-    wait_until_unlocked(directory.path());
-    Node::force_new_cluster(&configuration).unwrap();
+    salvage(&configuration).unwrap();
     let salvaged_keys = start_and_list_keys(&configuration);
     assert!(!salvaged_keys.is_empty());
 
@@ -91,60 +71,15 @@ fn a_node_with_keys_but_no_log_gets_an_error_whose_advice_works() {
     server.stop().unwrap();
 }
 
-#[test]
-fn a_damaged_node_with_a_seed_is_refused_before_any_file_changes() {
-    let directory = TempDir::new().unwrap();
-    let mut configuration = store_keys_and_damage(directory.path(), "last-key");
-    configuration.port = free_port();
-    configuration.replication.seeds = vec![format!("127.0.0.1:{}", configuration.port)];
-
-    assert_refused_without_a_change(&configuration);
-
-    wait_until_unlocked(directory.path());
-    Node::force_new_cluster(&configuration).unwrap();
-    assert_eq!(start_and_list_keys(&configuration), ["first-key", "middle-key"]);
+fn salvage(configuration: &Configuration) -> Result<String, Error> {
+    wait_until_unlocked(configuration.data_dir.as_ref().unwrap());
+    Node::force_new_cluster(&Configuration { salvage: true, ..configuration.clone() })
 }
 
-#[test]
-fn a_node_with_another_member_is_refused_only_if_it_is_damaged() {
-    let directory = TempDir::new().unwrap();
-    let first_directory = directory.path().join("first");
-    let configuration = salvage_configuration(&first_directory);
-    let first = start(&configuration).unwrap();
-
-    let mut joining = salvage_configuration(&directory.path().join("second"));
-    joining.replication.seeds = vec![first.address.to_string()];
-    let second = start(&joining).unwrap();
-    connect(&first).put("last-key", "value").unwrap();
-    second.stop().unwrap();
-    first.stop().unwrap();
-
-    wait_until_unlocked(&first_directory);
-    Node::check(&configuration).expect("an intact member may have salvage set");
-
-    wait_until_unlocked(&first_directory);
-    damage(&first_directory, "last-key");
-    assert_refused_without_a_change(&configuration);
-}
-
-/// Asserts that a start and a check fail with the same advice, and leave the files as they are.
-fn assert_refused_without_a_change(configuration: &Configuration) {
-    let directory = configuration.data_dir.as_ref().unwrap();
-    let contents_before = directory_contents(directory);
-
-    let Err(error) = Node::open(configuration.clone()) else { panic!("the node has opened") };
-    assert_has(error.to_string(), "this node may have peers");
-    assert_has(error.to_string(), "call Node::force_new_cluster");
-
-    wait_until_unlocked(directory);
-    assert_eq!(Node::check(configuration).unwrap_err().to_string(), error.to_string());
-    assert!(directory_contents(directory) == contents_before, "a file has changed");
-}
-
-fn salvage_configuration(directory: &Path) -> Configuration {
-    let mut configuration = Configuration { port: 0, salvage: true, ..Configuration::default() };
+fn raft_configuration(directory: &Path) -> Configuration {
+    let mut configuration = Configuration { port: 0, ..Configuration::default() };
     configuration.data_dir = Some(directory.into());
-    configuration.fsync = FsyncPolicy::Always;
+    configuration.replication.advertise = Some("only-member:1".into());
     configuration.raft.is_on = true;
     configuration.raft.election_timeout = Duration::from_millis(200);
     configuration.raft.request_timeout = WAIT_TIMEOUT;
@@ -153,7 +88,7 @@ fn salvage_configuration(directory: &Path) -> Configuration {
 
 /// Lets a new node store [`KEYS`], and flips a bit in one record. Returns the node's configuration.
 fn store_keys_and_damage(directory: &Path, damaged_key: &str) -> Configuration {
-    let configuration = salvage_configuration(directory);
+    let configuration = raft_configuration(directory);
 
     let server = start(&configuration).unwrap();
     let mut client = connect(&server);

@@ -1,6 +1,6 @@
 //! What earlier releases promised keeps working.
 //!
-//! - Their options, commands and library interface still exist: `interface.rs`, `promised.txt`.
+//! - Their options and commands still exist: `interface.rs`, `promised.txt`.
 //! - Their data directories open with all their data: `formats.rs`.
 //! - A cluster can be upgraded and rolled back one node at a time: `mixed_versions.rs`.
 
