@@ -81,6 +81,11 @@ impl RecoveredLog {
             return Err(data_directory_error(directory, damaged_member_error(damage, files)));
         }
         check_can_find_cluster(&self.state, store, configuration)?;
+        if self.has_other_member(files) {
+            files
+                .check_port_of_member(configuration)
+                .map_err(|error| data_directory_error(directory, error))?;
+        }
 
         if let Some(damage) = damage {
             warn!("{damage}. This node has no peers, so it can start without the lost writes");
@@ -99,8 +104,6 @@ impl RecoveredLog {
     /// Returns whether this node, which has lost records, may belong to a cluster with others.
     fn may_have_peers(&self, files: &Recovered, configuration: &Configuration) -> bool {
         let members = &latest_members(&self.state).nodes;
-        let own_id = files.context.directory_id;
-        let has_other_member = members.keys().any(|&id| Some(DirectoryId(id)) != own_id);
 
         // The entries that name the peers may be among the lost ones, so a seed counts too.
         let has_seeds = !configuration.replication.seeds.is_empty();
@@ -109,7 +112,12 @@ impl RecoveredLog {
         // the operator states that no other node is left.
         let are_members_unknown = members.is_empty() && !configuration.salvage;
 
-        has_other_member || has_seeds || are_members_unknown
+        self.has_other_member(files) || has_seeds || are_members_unknown
+    }
+
+    fn has_other_member(&self, files: &Recovered) -> bool {
+        let own_id = files.context.directory_id;
+        latest_members(&self.state).nodes.keys().any(|&id| Some(DirectoryId(id)) != own_id)
     }
 }
 

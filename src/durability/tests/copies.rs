@@ -13,7 +13,7 @@ use crate::durability::manifest::{self, MANIFEST_FILE, ManifestWriter};
 fn consecutive_manifests_differ_in_length() {
     let disk = ModelDisk::default();
     let log = SegmentName { number: 1, kind: SegmentKind::Log };
-    let mut writer = ManifestWriter::new(&[], 0, FsyncSupport::Available);
+    let mut writer = ManifestWriter::new(&[], 0, FsyncSupport::Available, 8080);
     let mut lengths = HashSet::new();
 
     for watermark in 1..=200 {

@@ -39,6 +39,8 @@ pub struct Node {
     pub options: Vec<String>,
     /// The addresses to pass with `--peer`.
     pub seeds: Vec<String>,
+    /// See [`Node::move_to`].
+    has_moved: bool,
     /// The parent of the data directory, or `None` for an in-memory node.
     temp_dir: Option<TempDir>,
     /// A small file system that holds the data directory instead of `temp_dir`.
@@ -56,6 +58,7 @@ impl Node {
             program: kvstore(""),
             options: Vec::new(),
             seeds: Vec::new(),
+            has_moved: false,
             temp_dir: None,
             tmpfs: None,
             machine: None,
@@ -98,9 +101,16 @@ impl Node {
     }
 
     /// Configures a node with this node's options and a copy of its data directory. The new node
-    /// has another port and no seeds.
+    /// has no seeds, and [has moved](Node::move_to) to another port.
     pub fn copy(&self) -> Node {
-        Node { options: self.options.clone(), ..Node::copy_of(&self.directory()) }
+        Node { options: self.options.clone(), has_moved: true, ..Node::copy_of(&self.directory()) }
+    }
+
+    /// Gives the node another port for its next start. A member starts there only with a `--peer`,
+    /// so while it has no seeds, it names its own address, which leads to no other node.
+    pub fn move_to(&mut self, port: u16) {
+        self.port = port;
+        self.has_moved = true;
     }
 
     /// Adds command-line options.
@@ -200,6 +210,9 @@ impl Node {
         command.args(&self.options).args(extra_options);
         for seed in &self.seeds {
             command.arg(format!("--peer={seed}"));
+        }
+        if self.has_moved && self.seeds.is_empty() {
+            command.arg(format!("--peer=localhost:{}", self.port));
         }
         if self.temp_dir.is_some() {
             command.arg("--data-dir").arg(self.directory());

@@ -172,8 +172,8 @@ fn a_durable_node_that_returns_at_a_new_address_receives_only_what_it_missed() {
     put_keys(&a, CHANGED_KEYS, "vvv".len());
     let sent_before = replication_number(&a, "sent_bytes");
 
-    // B needs no seed, because its data directory lists A. A learns the new address when B dials.
-    b.port = free_port();
+    // B finds A through its data directory. A learns the new address when B dials.
+    b.move_to(free_port());
     b.seeds.clear();
     b.restart();
 
