@@ -213,7 +213,7 @@ fn check_can_advertise(configuration: &Configuration) -> Result<()> {
         return Ok(());
     }
 
-    // List the seeds, because `run_server.sh` may have added some that the user did not pass.
+    // List the seeds, because they may come from a variable that the user has forgotten.
     let peers = if seeds.is_empty() {
         "other nodes".to_string()
     } else {

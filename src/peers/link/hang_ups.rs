@@ -1,9 +1,9 @@
 //! Decides whether a peer that has hung up deserves a warning.
 //!
-//! Node C leaves a cluster of three. A *bans* C, which means that it refuses C's id from now on. To
-//! spread the ban, A closes B's connection (it *hangs up*), so that B dials again and reads the ban
-//! in A's reply. Both nodes are healthy, and a warning would send their operator looking for a
-//! fault. But B sees the same closed socket if A has been killed.
+//! An operator runs `PEER FORGET` for node C at node A. So A *bans* C: it refuses C's id from now
+//! on. To spread the ban, A closes B's connection (it *hangs up*), so that B dials again and reads
+//! the ban in A's reply. Both nodes are healthy, and a warning would send their operator looking
+//! for a fault. But B sees the same closed socket if A has been killed.
 //!
 //! The next attempt tells the two apart, so the warning waits for it. A hang-up is *explained* if
 //! that attempt reaches the same process, and its bans have changed since the old connection began.

@@ -4,10 +4,9 @@
 use std::fs;
 
 use crate::common::disk::directory_contents;
-use crate::common::network::Network;
 use crate::common::{
-    FAST_ELECTIONS, Node, Output, RaftCluster, assert_has, assert_lacks_message, assert_ok, binary,
-    query, run, wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, Node, Output, RaftCluster, assert_has, assert_lacks_message, assert_ok, query,
+    run, wait_until_not_ready, wait_until_ready,
 };
 
 const LOG_HEADER_BYTES: u64 = 36;
@@ -114,27 +113,6 @@ fn a_lone_node_whose_log_was_cut_only_warns_unless_it_has_a_seed() {
     node.wait_for_log(SHORT_LOG);
     wait_until_ready(&node);
     assert_eq!(query(&node, "EXISTS kept-key cut-key"), "1");
-}
-
-/// `run_server.sh` gives a Raft node on port 8081 a seed, and one on port 8080 none.
-#[test]
-fn a_check_counts_the_seed_that_the_script_would_add() {
-    let Some(network) = Network::create(1) else { return };
-    let mut node = start_lone_node();
-    assert_ok(&node, "SET cut-key value");
-    assert_ok(&node, "SET witness value");
-    node.kill();
-    node.cut_log_within("cut-key");
-
-    let run_script = |args: &[&str]| {
-        let mut command = network.run_on(0, binary());
-        command.arg("server").args(args).args(["--raft", "--data-dir"]).arg(node.directory());
-        run(command.env("STARTED_BY_SCRIPT", "yes"), "")
-    };
-
-    run_script(&["8080", "--check"]).expect(0, "…", "…This node has no peers…");
-    run_script(&["8081", "--check"]).expect(1, "…", &format!("…{SHORT_LOG}…"));
-    run_script(&["8081"]).expect(1, "…", &format!("…{SHORT_LOG}…"));
 }
 
 /// Each of the two elects itself, so a load balancer would send clients to separate stores.

@@ -44,26 +44,24 @@ fn duplicate_seeds_and_a_seed_for_the_node_itself_yield_one_peer() {
     assert_eq!(query(&a, "PEERS").lines().count(), 1);
 }
 
-/// The node on port 8080 has no seed while it is the only one. If it starts while another local
-/// node is listening, as after a restart, it joins that node.
+/// The node on port 8080 joins one that has started earlier, as it must after a restart.
 #[test]
-fn the_server_script_uses_a_running_local_node_as_its_seed() {
+fn the_server_script_joins_the_nodes_that_it_starts() {
     require!(have_network_namespace());
     let scripts = folder_with_scripts();
 
     // The script's ports are fixed, so run it in a network namespace. `$0` is the script, and `$1`
     // is the binary.
-    let steps = "ip link set lo up; \"$1\" server 8082 >&2 & \
-                 until (: <>/dev/tcp/localhost/8082); do sleep 0.1; done 2>/dev/null; \
-                 \"$0\" 8080 & \
-                 until (: <>/dev/tcp/localhost/8080); do sleep 0.1; done 2>/dev/null; \
+    let steps = "ip link set lo up; \"$0\" 8082 >&2 & \
+                 until \"$1\" client 8082 PUT name Ada >&2; do sleep 0.1; done; \
+                 \"$0\" 8080 >&2 & \
+                 until \"$1\" client 8080 GET name | grep Ada; do sleep 0.1; done; \
                  kill $(jobs -p)";
     let mut command = command_from(format!("timeout 20 unshare -rn bash -c '{steps}'"));
     command.arg(scripts.path().join("run_server.sh")).arg(binary());
     let output = run(&mut command, "");
 
-    let announcement = "Starting node on port 8080, one cluster with localhost:8082\n";
-    assert!(output.stdout.starts_with(announcement), "{output:?}");
+    assert_eq!(output.stdout, "Ada\n", "{output:?}");
 }
 
 #[test]
@@ -267,24 +265,29 @@ fn an_in_memory_founder_is_found_by_host_name_after_its_address_changes() {
     wait_for_reply(&a, "GET k", "v");
 }
 
-/// A restarts in memory, and so gets a new node id. B accepts an unknown id only at a seed address.
-/// If B forgot its seed when it was restarted without `--peer`, it would never accept the new A.
+/// A restarts in memory, and so gets a new node id. B accepts an unknown id only at a `--peer`
+/// address. Any node may have taken A's address since the operator last named it.
 #[test]
-fn a_seed_address_is_remembered_after_a_restart() {
+fn a_peer_address_counts_only_while_it_is_on_the_command_line() {
     // B's seed says `127.0.0.1`, so it differs from the `localhost` that A advertises.
     let mut a = Node::memory().start();
-    let mut b = Node::disk().with(&[&format!("--peer=127.0.0.1:{}", a.port)]).start();
+    let peer_option = format!("--peer=127.0.0.1:{}", a.port);
+    let mut b = Node::disk().with(&[&peer_option]).start();
     wait_for_peer_state(&a, b.port, "live");
     assert_ok(&b, "PUT k v");
 
-    b.port = free_port();
+    // A member stays one, by its id.
     b.options.clear();
     b.restart();
-    wait_for_peer_state(&a, b.port, "live");
-    a.restart();
+    wait_for_peer_state(&b, a.port, "live");
 
+    a.restart();
+    wait_until("B has dropped A", || peer_row(&b, a.port).is_none());
+    assert_eq!(query(&b, "INCR visits"), "1");
+
+    b.options.push(peer_option);
+    b.restart();
     wait_for_reply(&a, "GET k", "v");
-    assert!(peer_row(&b, a.port).is_some());
 }
 
 /// Where a node keeps its data, and with it its node id.

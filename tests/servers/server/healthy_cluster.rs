@@ -6,12 +6,11 @@ use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;
 use crate::common::{
-    Server, Terminal, assert_has, assert_lacks_message, assert_like, binary, free_ports, have,
-    kvstore, require, run, shell_quote, signal, start_in_memory, wait_until,
+    Server, Terminal, assert_has, assert_lacks_message, binary, free_ports, kvstore, run,
+    shell_quote, signal, start_in_memory,
 };
 
 const OVERWRITTEN: &str = "may be overwritten by writes from before the restart";
-const NEW_CLUSTER: &str = "assumes that the cluster is new";
 
 #[test]
 fn a_new_local_cluster_starts_without_a_warning() {
@@ -43,41 +42,42 @@ fn a_local_cluster_with_a_peer_of_its_own_keeps_the_warning() {
 }
 
 #[test]
-fn a_node_of_the_script_names_only_the_running_node_as_a_member() {
+fn a_node_of_the_script_lists_only_the_running_node() {
     let Some(machine) = ScriptMachine::create() else { return };
     let _first = machine.start("8080");
 
     let second = machine.start("8081");
 
-    assert_has(&second.printed, "Starting node on port 8081, one cluster with localhost:8080\n");
-    second.wait_for_log("peer localhost:8082 is not listening yet");
-    assert_has(machine.query(8081, "PEERS"), "address=localhost:8082 id=unknown");
+    second.wait_for_log("peer localhost:8080 is live");
+    assert!(!machine.query(8081, "PEERS").contains("8082"));
+    assert!(!second.log().contains("8082"), "{}", second.log());
 }
 
 #[test]
 fn a_lone_node_of_the_script_warns_only_if_the_user_has_named_its_peer() {
     let Some(machine) = ScriptMachine::create() else { return };
 
-    let mut guessing = machine.start("8081");
-    assert_has(&guessing.printed, "will join any node at localhost:8080 or localhost:8082\n");
-    assert_lacks_message(stop_and_read_log(&mut guessing), "src/replication", OVERWRITTEN);
+    let log = stop_and_read_log(&mut machine.start("8081"));
+    assert!(!log.contains("WARN"), "{log}");
 
     machine.start("8081 --peer localhost:8080").wait_for_log(OVERWRITTEN);
 }
 
 #[test]
-fn a_node_that_leaves_is_named_by_its_address() {
+fn the_two_nodes_of_the_readme_stop_without_a_warning() {
     let Some(machine) = ScriptMachine::create() else { return };
-    let first = machine.start("8080");
-    let mut second = machine.start("8081");
-    for node in [&first, &second] {
-        node.wait_for_log("is live");
+    let mut first = machine.start("8080");
+    let mut second = machine.join("8081", "Ada");
+    first.wait_for_log("is live");
+
+    let second_log = stop_and_read_log(&mut second);
+    first.wait_for_log("localhost:8081 has stopped, and is no longer a member");
+    assert_eq!(machine.query(8080, "PUT name Grace"), "OK\n");
+    let first_log = stop_and_read_log(&mut first);
+
+    for log in [first_log, second_log] {
+        assert!(!log.contains("WARN"), "{log}");
     }
-
-    stop_and_read_log(&mut second);
-
-    first.wait_for_log("from the cluster");
-    assert_like(first.log(), "…] removed localhost:8081 (…) from the cluster\n…");
 }
 
 #[test]
@@ -88,26 +88,6 @@ fn the_table_of_peers_names_what_needs_raft_and_advises_no_export() {
 
     assert_has(&table, "  in a cluster, these features need --raft: counters, locks, watch\n");
     assert!(!table.contains("export"), "{table}");
-}
-
-/// In each cluster, the node on 8081 has no keys, and hears nothing from its seed 8082.
-#[test]
-#[ignore = "waits until the nodes give up on their seeds"]
-fn only_a_synced_node_of_the_script_does_not_call_its_cluster_new_in_ci() {
-    require!(have("curl", "curl"));
-    let Some(readme_machine) = ScriptMachine::create() else { return };
-    let Some(lone_machine) = ScriptMachine::create() else { return };
-    let Some(operator_machine) = ScriptMachine::create() else { return };
-    let _first_nodes = [readme_machine.start("8080"), operator_machine.start("8080")];
-
-    let mut synced = readme_machine.start("8081");
-    let lone = lone_machine.start("8081");
-    let with_peers = operator_machine.start("8081 --peer localhost:8080,localhost:8082");
-
-    lone.wait_for_log(NEW_CLUSTER);
-    with_peers.wait_for_log(NEW_CLUSTER);
-    wait_until("the bootstrap is over", || readme_machine.is_ready(8081));
-    assert_lacks_message(stop_and_read_log(&mut synced), "src/replication", NEW_CLUSTER);
 }
 
 /// Runs `kvstore server` in a terminal, and presses Ctrl-C once all nodes are ready. Returns what

@@ -117,7 +117,7 @@ fn a_node_outside_the_ports_of_its_cluster_warns_and_still_joins() {
     });
 
     outsider.wait_for_log(WARNING);
-    assert_like(outsider.log(), format!("…:{first}, …:{last}, …'kvstore server {outside}'…"));
+    assert_like(outsider.log(), format!("…'kvstore server {outside}'…"));
     replicate(&outsider, "SET name Dylan", &member);
     assert_lacks_message(member.log(), "src/config", WARNING);
 }

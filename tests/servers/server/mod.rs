@@ -22,10 +22,10 @@
 //! - `SIGTERM` and `SIGINT` start a graceful stop: `signals.rs`.
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
 //! - Enter and Ctrl-C work before such a cluster is ready: `unannounced_cluster.rs`.
-//! - A node that `run_server.sh` has joined to a cluster leaves it again: `joined_by_script.rs`.
+//! - A node that `run_server.sh` has joined leaves nothing behind: `joined_by_script.rs`.
 //! - It also does so when its terminal is closed: `closed_terminal.rs`.
-//! - Trying something beside saved data does little harm, and is reported: `saved_data.rs`.
-//! - No order of starting, writing and Ctrl-C on the script's ports surprises: `random_stops.rs`.
+//! - A trial beside saved data neither reads nor changes it: `saved_data.rs`.
+//! - No order of starts, stops, kills and pauses lets data cross unasked: `random_joins.rs`.
 //!
 //! What the program prints:
 //!
@@ -58,7 +58,7 @@ mod local_cluster;
 mod messages;
 mod parsers;
 mod protected;
-mod random_stops;
+mod random_joins;
 mod reply_guarantees;
 mod saved_data;
 mod script_advice;

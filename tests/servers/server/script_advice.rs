@@ -1,66 +1,81 @@
 //! Nodes that `run_server.sh` starts on the ports 8080 to 8082 do not always form a cluster. They
-//! then say what would make one. A stopping node also says how to undo a join that has become a
-//! burden. All of that advice works.
+//! then say so in one line, with what would make one. A stopping node also says how to undo a join
+//! that has become a burden. All of that advice works.
 
 use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;
-use crate::common::{Server, assert_has, assert_lacks_message, in_threads, signal, wait_for_text};
+use crate::common::{Server, assert_has, in_threads, signal, wait_for_text};
 
-const SEPARATE: &str = "this node has a data directory, so it does not join the node on port ";
-const NO_MAJORITY: &str = "has no majority while this node";
+const SEPARATE: &str = "staying separate from localhost:8080, which ";
 
 #[test]
-fn a_node_that_stays_separate_because_of_its_directory_names_the_peer_that_joins_it() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let directories = TempDir::new().unwrap();
-    let _first = start_on_disk(&machine, &directories, 8080, &[]);
-    let mut second = start_on_disk(&machine, &directories, 8081, &[]);
-    assert_eq!(machine.query(8080, "PUT name Ada"), "OK\n");
-    assert_eq!(machine.query(8081, "PUT age 36"), "OK\n");
+fn a_node_that_stays_separate_names_the_command_that_joins_it() {
+    // Whether the first and the second node have a data directory.
+    const STORAGES: [[bool; 2]; 3] = [[true, true], [true, false], [false, true]];
 
-    second.wait_for_log("restart this node with --peer localhost:8080\n");
-    assert_eq!(machine.query(8081, "SHUTDOWN"), "OK\n");
-    assert_eq!(second.exit_code(), Some(0));
-    let _second = start_on_disk(&machine, &directories, 8081, &["--peer localhost:8080"]);
+    in_threads(STORAGES.len(), |index| {
+        let Some(machine) = ScriptMachine::create() else { return };
+        let directories = TempDir::new().unwrap();
+        let start = |port: u16, is_durable: bool| {
+            if is_durable {
+                return start_on_disk(&machine, &directories, port, &[]);
+            }
+            machine.start(&port.to_string())
+        };
+        let _first = start(8080, STORAGES[index][0]);
+        let second = start(8081, STORAGES[index][1]);
+        wait_for_text("OK", || machine.query(8080, "PUT name Ada"));
 
-    wait_for_text("Ada", || machine.query(8081, "GET name"));
-    wait_for_text("36", || machine.query(8080, "GET age"));
+        second.wait_for_log(SEPARATE);
+        let log = stop(second);
+        assert_eq!(log.matches("localhost:8080,").count(), 1, "{log}");
+        assert!(!log.contains("WARN"), "{log}");
+
+        let _second = machine.start(rest_of_line(&log, "restart with: ./run_server.sh "));
+        wait_for_text("Ada", || machine.query(8081, "GET name"));
+    });
 }
 
-/// A node asks its neighbours in the order of their ports, and advises the first that it can join.
 #[test]
 fn a_neighbour_that_would_refuse_the_node_is_not_advised_as_its_peer() {
-    for option in ["--raft", "--cluster other"] {
+    const CASES: [(&str, &str); 2] = [
+        ("--raft", "runs in the other mode\n"),
+        ("--cluster other", "has another --cluster name\n"),
+    ];
+
+    in_threads(CASES.len(), |index| {
+        let (option, reason) = CASES[index];
         let Some(machine) = ScriptMachine::create() else { return };
         let directories = TempDir::new().unwrap();
         let _refusing = start_on_disk(&machine, &directories, 8080, &[option]);
-        let _joinable = start_on_disk(&machine, &directories, 8081, &[]);
 
-        let node = start_on_disk(&machine, &directories, 8082, &[]);
+        let node = machine.start("8081");
 
-        node.wait_for_log(SEPARATE);
-        assert_has(node.log(), &format!("{SEPARATE}8081"));
-    }
+        node.wait_for_log(&format!("{SEPARATE}{reason}"));
+    });
 }
 
+/// A node asks its neighbours in the order of their ports, so the line about 8082 comes last.
 #[test]
-fn a_node_that_its_neighbour_joins_does_not_call_itself_separate() {
+fn a_node_that_its_neighbour_has_named_does_not_call_itself_separate() {
     let Some(machine) = ScriptMachine::create() else { return };
     let directories = TempDir::new().unwrap();
-    let _in_memory = machine.start("8081");
+    let _member = start_on_disk(&machine, &directories, 8080, &["--peer localhost:8081"]);
+    let _separate = start_on_disk(&machine, &directories, 8082, &[]);
 
-    let durable = start_on_disk(&machine, &directories, 8080, &[]);
+    let node = machine.start("8081");
 
-    durable.wait_for_log("The two now share that data");
-    assert_lacks_message(durable.log(), "src/tools", SEPARATE);
+    node.wait_for_log("staying separate from localhost:8082");
+    assert!(!node.log().contains(SEPARATE), "{}", node.log());
 }
 
 #[test]
 fn a_raft_node_that_starts_first_says_which_node_to_start() {
     let Some(machine) = ScriptMachine::create() else { return };
     let directories = TempDir::new().unwrap();
-    let _second = start_on_disk(&machine, &directories, 8081, &["--raft --request-timeout 1"]);
+    let options = ["--raft --request-timeout 1 --peer localhost:8080"];
+    let _second = start_on_disk(&machine, &directories, 8081, &options);
 
     let advice =
         "at localhost:8080, through which this node joins. Start a node there, with --raft";
@@ -75,7 +90,7 @@ fn a_stop_that_has_waited_for_a_dead_in_memory_member_says_how_to_forget_it() {
     let Some(machine) = ScriptMachine::create() else { return };
     let directories = TempDir::new().unwrap();
     let first = start_on_disk(&machine, &directories, 8080, &[]);
-    machine.join("8081", "Ada").kill();
+    machine.join("8081 --peer localhost:8080", "Ada").kill();
     assert_eq!(machine.query(8080, "PUT name Grace"), "OK\n");
 
     let log = stop(first);
@@ -110,37 +125,6 @@ fn a_stop_does_not_advise_forgetting_a_member_that_may_still_get_its_writes() {
 
         assert_has(&log, "start the node again to replicate its data");
     });
-}
-
-#[test]
-fn the_second_of_two_voters_says_at_its_stop_how_to_remove_it() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let directories = TempDir::new().unwrap();
-    let _first = start_on_disk(&machine, &directories, 8080, &["--raft"]);
-    let second = start_on_disk(&machine, &directories, 8081, &["--raft"]);
-    wait_for_text("raft_voters:2", || machine.query(8081, "INFO"));
-
-    let log = stop(second);
-
-    assert_has(&log, NO_MAJORITY);
-    let command = rest_of_line(&log, "run: ./run_client.sh localhost:8080 ");
-    let second = start_on_disk(&machine, &directories, 8081, &["--raft"]);
-    wait_for_text("OK", || machine.query(8080, command));
-
-    second.wait_for_log("was removed from the cluster");
-    assert_lacks_message(stop(second), "src/tools", NO_MAJORITY);
-    wait_for_text("OK", || machine.query(8080, "PUT name Ada"));
-}
-
-#[test]
-fn one_of_three_voters_does_not_say_that_the_others_need_it() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let directories = TempDir::new().unwrap();
-    let [_first, _second, third] =
-        [8080, 8081, 8082].map(|port| start_on_disk(&machine, &directories, port, &["--raft"]));
-    wait_for_text("raft_voters:3", || machine.query(8082, "INFO"));
-
-    assert_lacks_message(stop(third), "src/tools", NO_MAJORITY);
 }
 
 /// Presses Ctrl-C, and returns the node's whole log.

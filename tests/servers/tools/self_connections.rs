@@ -48,13 +48,13 @@ fn a_node_leaves_the_port_of_a_stopped_peer_free() {
     }
 }
 
-/// Before it starts, the node on port 8080 probes the next two ports for nodes to join.
+/// When it starts, the node on port 8080 dials the next two ports for nodes to join.
 #[test]
 fn the_server_script_leaves_the_ports_that_it_probes_free() {
     require!(can_choose_local_port());
     let script = format!(
         "STARTED_BY_SCRIPT=yes \"$BINARY\" server 8080 >log 2>&1 &
-         until grep -qs 'Starting node' log; do sleep 0.1; done
+         until grep -qs 'Server started' log; do sleep 0.1; done
          kvstore server {PORT} --check"
     );
 
