@@ -41,8 +41,7 @@ events! {
     EVENTUAL_SIZE_LIMITS: BatchFull, LargeRecordSent, VersionListPaginated, QueueOverflowed;
     EXPIRY_UPDATES: ValueMissing;
     TWO_CLUSTERS: DirectoryCopied;
-    JOINING: BootstrapAwaited, LateCopyAwaited, FirstCopyRefused, EmptySeedInLateCopy,
-        CrashAfterFirstBatch, BatchRefused;
+    JOINING: BootstrapAwaited, SeedAwaited, FirstCopyRefused, CrashAfterFirstBatch, BatchRefused;
     OUTAGES: CatchUpAwaited, EqualTimestampsCompared;
     ANTI_ENTROPY_RACES: WriteDuringRound;
 

@@ -128,7 +128,11 @@ fn a_busy_leader_does_not_claim_that_there_is_no_leader() {
 fn wait_backs_off_between_its_requests_to_the_leader() {
     let (leader, mut link) = elected_leader(&ModelDisk::default());
     let client = TestClient::spawn(&leader, |consensus| {
-        Ok(consensus.forwarder.wait_for_replicas(Index::MAX, 1, Duration::from_millis(500)))
+        Ok(consensus.forwarder.wait_for_replicas(
+            &mut Some(Index::MAX),
+            1,
+            Duration::from_millis(500),
+        ))
     });
 
     // The follower confirms every read round at once.

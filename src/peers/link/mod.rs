@@ -7,6 +7,7 @@
 //! | [`dialer`] | decides when to dial, and what to do after a failure |
 //! | [`failure`] | why an attempt or a connection has failed |
 //! | [`hang_ups`] | whether a peer that has hung up deserves a warning |
+//! | [`machines`] | which IP addresses behind a name have answered |
 //! | [`protocol`] | the trait through which a replication mode decides what to send |
 //! | [`batch_size`] | adapts the size of batches to the connection's speed |
 //! | [`status`] | the link's state, as other threads see it |
@@ -17,6 +18,7 @@ pub mod dialer;
 pub(crate) mod failure;
 mod hang_ups;
 pub mod inbound;
+mod machines;
 pub mod protocol;
 pub mod status;
 pub mod wire;

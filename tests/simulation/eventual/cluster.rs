@@ -102,7 +102,7 @@ impl Cluster {
         {
             node.awaited = mem::take(&mut previous.awaited).after_restart();
         } else if node.needs_first_copy() {
-            node.awaited = AwaitedData::new(&node.machine.seed_addresses, self.net.now_ms);
+            node.awaited = AwaitedData::new(&node.machine.seed_addresses);
         }
 
         if index < self.nodes.len() {

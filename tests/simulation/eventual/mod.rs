@@ -75,7 +75,7 @@ use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
 use cluster::Cluster;
 use schedules::{
-    clocks, deletes, joining, late_copy, membership, outages, random, readiness, two_clusters,
+    clocks, deletes, first_copy, joining, membership, outages, random, readiness, two_clusters,
 };
 
 fn simulate_random_faults(seed: Seed) -> Coverage {
@@ -110,13 +110,6 @@ fn clusters_converge_through_new_faults() {
 #[test]
 fn checks_raise_no_false_alarm_for_a_member_that_no_node_knows() {
     simulate_random_faults(1_797_913_339);
-}
-
-/// Three nodes start together. One gets a key during its first round, and stops announcing its
-/// bootstrap in the HELLO that closes this round. Its peers must wait for another round.
-#[test]
-fn a_round_that_began_during_a_bootstrap_completes_no_sync() {
-    simulate_random_faults(5_900_183);
 }
 
 #[test]
@@ -174,23 +167,21 @@ schedules! {
     deletes::a_delete_survives_on_a_node_without_seeds: 1, 200;
     deletes::a_stale_backup_is_detected_and_undoes_no_delete: 1, 200;
 
-    late_copy::no_node_is_ready_with_a_part_of_a_late_seeds_data: 4, 100;
-    late_copy::a_late_copy_may_come_from_a_node_that_is_no_seed: 2, 50;
-    late_copy::an_old_member_does_not_wait_for_a_dead_newcomer: 4, 50;
-    late_copy::the_return_of_a_known_member_is_no_late_copy: 1, 20;
-    late_copy::a_known_seed_is_still_awaited_after_a_restart: 1, 20;
-    late_copy::a_small_sync_does_not_end_a_large_copy: 1, 20;
-    late_copy::a_small_sync_does_not_replace_a_later_copy: 1, 20;
-    late_copy::a_fellow_receiver_does_not_end_a_late_copy: 2, 20;
-    late_copy::a_late_copy_outlasts_its_source: 2, 20;
-    late_copy::a_seed_may_introduce_the_cluster_from_which_it_copies: 1, 20;
-    late_copy::a_silent_seed_makes_no_node_wait_for_a_synced_member: 1, 20;
+    first_copy::no_node_is_ready_with_a_part_of_a_late_seeds_data: 4, 100;
+    first_copy::a_copy_may_come_from_a_node_that_is_no_seed: 2, 50;
+    first_copy::an_old_member_does_not_wait_for_a_dead_newcomer: 2, 50;
+    first_copy::a_complete_node_stays_ready_when_a_member_returns: 1, 20;
+    first_copy::a_known_seed_is_still_awaited_after_a_restart: 1, 20;
+    first_copy::a_fellow_receiver_does_not_end_a_bootstrap: 2, 20;
+    first_copy::a_bootstrap_outlasts_its_source: 2, 20;
+    first_copy::a_seed_may_introduce_the_cluster_from_which_it_copies: 1, 20;
+    first_copy::a_silent_seed_makes_no_node_wait_for_a_synced_member: 1, 20;
 
     membership::a_second_node_with_the_same_id_is_refused: 1, 200;
     membership::clusters_do_not_mix_when_an_address_is_reused: 4, 800;
-    membership::a_full_member_list_evicts_silent_in_memory_nodes: 1, 1;
+    membership::a_full_member_list_drops_in_memory_nodes_that_have_ended: 1, 1;
+    membership::a_silent_in_memory_member_brings_no_deleted_key_back: 2, 50;
 
-    readiness::a_node_that_finds_its_seed_late_is_unready_until_synced: 3, 200;
     readiness::nodes_stay_ready_while_a_late_node_bootstraps: 1, 1;
     readiness::a_node_syncs_its_peers_soon_after_its_bootstrap: 1, 20;
     readiness::two_new_nodes_wait_for_the_node_with_the_data: 2, 200;

@@ -5,7 +5,7 @@
 //! driver in `src/peers/link/worker.rs` does that with a blocking socket. This one does it with
 //! simulated messages, some of which it loses or duplicates.
 
-use std::io;
+use std::io::{self, ErrorKind};
 
 use kvstore::peers::anti_entropy::shard_digests;
 use kvstore::peers::identity::LinkId;
@@ -18,13 +18,12 @@ use kvstore::store::digest::{key_hash, shard_of};
 use kvstore::types::RunId;
 
 use super::Bug;
-use super::awaited_data::announces_bootstrap;
 use super::checks::{check_clock_has_caught_up, check_members_are_saved};
 use super::clients::{KEYS, LARGE_RECORD_BYTES};
 use super::cluster::Cluster;
 use super::inbound::Inbound;
 use super::machine::host_and_port;
-use super::node::BATCH_BYTES;
+use super::node::{BATCH_BYTES, Node};
 use super::transport::{Body, Connection, ExchangeNumber};
 use crate::coverage::Event;
 use crate::network::NodeIndex;
@@ -85,9 +84,8 @@ impl Link {
     }
 
     /// Reports an I/O error to the dialer.
-    fn fail(&mut self, uptime_ms: u64, reason: &str) {
-        let error = io::Error::new(io::ErrorKind::ConnectionReset, reason);
-        self.dialer.on_disconnect(uptime_ms, error.into());
+    fn fail(&mut self, uptime_ms: u64, kind: ErrorKind) {
+        self.dialer.on_disconnect(uptime_ms, io::Error::from(kind).into());
     }
 }
 
@@ -102,13 +100,13 @@ impl Cluster {
 
         if let Some(deadline_ms) = link.reply_deadline_ms() {
             if self.net.now_ms >= deadline_ms {
-                link.fail(uptime_ms, "the peer did not reply in time");
+                link.fail(uptime_ms, ErrorKind::TimedOut);
             }
         } else {
             match link.dialer.next(uptime_ms) {
                 Step::Connect(address) => match self.dial(index, link_id, &address) {
-                    Some(outbound) => link.outbound = Some(outbound),
-                    None => link.fail(uptime_ms, "the address is unreachable"),
+                    Ok(outbound) => link.outbound = Some(outbound),
+                    Err(kind) => link.fail(uptime_ms, kind),
                 },
                 Step::Send(requests) => {
                     if let Some(outbound) = &mut link.outbound {
@@ -140,20 +138,26 @@ impl Cluster {
         }
     }
 
-    /// Opens a connection to the running node at `address`, if there is one and it is reachable.
-    fn dial(&mut self, from: NodeIndex, link_id: LinkId, address: &str) -> Option<Outbound> {
+    /// Opens a connection to the running node at `address`. Only a machine that can be reached
+    /// says that its port is closed.
+    fn dial(
+        &mut self,
+        from: NodeIndex,
+        link_id: LinkId,
+        address: &str,
+    ) -> Result<Outbound, ErrorKind> {
         let id = self.net.next_id();
-        let to = self
-            .nodes
-            .iter()
-            .position(|node| node.is_up && host_and_port(node.machine.address) == address)?;
-        if !self.can_dial(from, to) {
-            return None;
+        let is_there = |node: &Node| host_and_port(node.machine.address) == address;
+        let running = self.nodes.iter().position(|node| node.is_up && is_there(node));
+        let machine = running.or_else(|| self.nodes.iter().position(is_there));
+        if machine.is_some_and(|to| !self.can_dial(from, to)) {
+            return Err(ErrorKind::TimedOut);
         }
+        let to = running.ok_or(ErrorKind::ConnectionRefused)?;
 
         let connection = Connection { id, from, link_id, to };
         self.nodes[to].inbound.insert(id, Inbound::new(connection, self.net.now_ms));
-        Some(Outbound { connection, last_exchange: 0, has_polled: false, pending: None })
+        Ok(Outbound { connection, last_exchange: 0, has_polled: false, pending: None })
     }
 
     pub fn can_dial(&self, from: NodeIndex, to: NodeIndex) -> bool {
@@ -230,14 +234,13 @@ impl Cluster {
                 [PeerReply::Hello(hello)] => Some(hello.clone()),
                 _ => None,
             };
-            let was_bootstrapping = hello.is_some() && announces_bootstrap(&self.nodes[index]);
             link.dialer.handle_replies(self.uptime_ms(index), &requests, replies);
 
             if let Some(hello) = hello {
                 check_members_are_saved(&self.nodes[index]);
                 if link.dialer.is_active() {
                     check_clock_has_caught_up(&self.nodes[index], &hello);
-                    self.observe_hello_reply(connection, &hello, was_bootstrapping);
+                    self.observe_hello_reply(connection, &hello);
                 }
             }
         }
@@ -260,7 +263,7 @@ impl Cluster {
         let Some(mut link) = self.take_link(index, connection.link_id) else { return };
 
         if link.connection() == Some(connection) {
-            link.fail(self.uptime_ms(index), "the peer hung up");
+            link.fail(self.uptime_ms(index), ErrorKind::ConnectionReset);
         }
 
         self.put_link_back(index, link);

@@ -91,8 +91,8 @@ pub fn clusters_do_not_mix_when_an_address_is_reused(cluster: &mut Cluster) {
 }
 
 /// An in-memory node gets a new id at each start, so its old ids could fill the member list. Once
-/// they have been silent for the grace period, they make room. Durable members never do.
-pub fn a_full_member_list_evicts_silent_in_memory_nodes(cluster: &mut Cluster) {
+/// their ports are closed after the grace period, they make room. Durable members never do.
+pub fn a_full_member_list_drops_in_memory_nodes_that_have_ended(cluster: &mut Cluster) {
     cluster.add_node(InMemory, &[]);
 
     // Fill all 64 entries.
@@ -108,6 +108,27 @@ pub fn a_full_member_list_evicts_silent_in_memory_nodes(cluster: &mut Cluster) {
     assert_eq!(send_hello(node, 165, InMemory), Ok(()));
     assert_eq!(send_hello(node, 100, Durable), Ok(()), "a durable member must keep its entry");
     assert_eq!(send_hello(node, 102, InMemory), Ok(()), "an evicted node must not be banned");
+}
+
+/// The in-memory node C is cut off for much longer than the grace period, while a client deletes a
+/// key that C has. To A and B, that looks just like a pause.
+pub fn a_silent_in_memory_member_brings_no_deleted_key_back(cluster: &mut Cluster) {
+    let storage = if cluster.seed & 1 == 1 { Durable } else { InMemory };
+    cluster.start_full_mesh(&[storage, storage, InMemory]);
+    cluster.run_for(5_000, 100);
+    cluster.put(A, "a");
+    cluster.run_for(5_000, 100);
+
+    cluster.partition(C, &[A, B]);
+    cluster.delete(A, "a");
+    cluster.put(C, "c");
+    cluster.run_for(10 * TOMBSTONE_GRACE_MS, 1_000);
+    assert!(cluster.nodes[A].knows(cluster.nodes[C].id()), "A has dropped C");
+
+    cluster.heal_network();
+    cluster.run_for(20_000, 100);
+    cluster.check_convergence();
+    cluster.check_idle();
 }
 
 /// Hands `node` a handshake from a made-up node `id`, which cannot be dialed back.

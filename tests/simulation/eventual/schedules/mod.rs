@@ -2,14 +2,14 @@
 //!
 //! There are two kinds. [`random`], [`joining`], [`outages`], [`clocks`] and [`two_clusters`] draw
 //! their faults at random, to find bugs that no one has thought of. But a bug that needs five
-//! events in an exact order is too rare for that. So [`deletes`], [`late_copy`], [`membership`] and
-//! [`readiness`] script known dangers step by step, and leave only details such as the delays of
-//! messages to the seed.
+//! events in an exact order is too rare for that. So [`deletes`], [`first_copy`], [`membership`]
+//! and [`readiness`] script known dangers step by step, and leave only details such as the delays
+//! of messages to the seed.
 
 pub mod clocks;
 pub mod deletes;
+pub mod first_copy;
 pub mod joining;
-pub mod late_copy;
 pub mod membership;
 pub mod outages;
 pub mod random;

@@ -8,7 +8,6 @@
 use kvstore::peers::messages::requests::PeerRequest;
 
 use super::{A, B, C, StorageMix};
-use crate::eventual::awaited_data::SEED_WAIT_MS;
 use crate::eventual::clients::{KEYS, Key};
 use crate::eventual::cluster::Cluster;
 use crate::eventual::machine::Address;
@@ -17,40 +16,12 @@ use crate::eventual::node::has_value;
 use crate::eventual::transport::Message;
 use crate::network::NodeIndex;
 
-/// B starts while its seed A is down, gives up, and becomes ready as a new cluster. When A returns,
-/// and B's link has reached it, B must not be ready again until it has A's data.
-///
-/// If A dials B first, B may stay ready a little longer. `src/replication/readiness/late_copy.rs`
-/// states this limit.
-pub fn a_node_that_finds_its_seed_late_is_unready_until_synced(cluster: &mut Cluster) {
-    fn is_ready_as_member(cluster: &Cluster) -> bool {
-        let peers = cluster.nodes[B].manager.peers();
-        let is_connected = peers.iter().any(|peer| peer.state != "connecting");
-        is_connected && is_ready(cluster, B)
-    }
-
-    cluster.start_full_mesh(&[Durable]);
-    cluster.put_all_keys(A);
-    cluster.run_for(5_000, 50);
-    cluster.crash(A);
-
-    cluster.add_node(Durable, &[A]);
-    cluster.run_for(12_000, 50);
-    assert!(is_ready(cluster, B));
-
-    // Steps of one millisecond stop at the first moment at which B claims to be ready.
-    cluster.restart(A);
-    cluster.run_until(20_000, 1, is_ready_as_member);
-    cluster.check_convergence();
-    assert!(is_ready_as_member(cluster));
-}
-
 /// C starts behind a partition, and joins A and B only later. They have all the data, so they must
 /// not wait for C, even for a moment.
 pub fn nodes_stay_ready_while_a_late_node_bootstraps(cluster: &mut Cluster) {
     cluster.heal_network();
-    cluster.add_node(Durable, &[B, C]);
-    cluster.add_node(Durable, &[A, C]);
+    cluster.add_node(Durable, &[B]);
+    cluster.add_node(Durable, &[A]);
     cluster.run_for(12_000, 50);
     cluster.put_all_keys(A);
     cluster.run_for(5_000, 50);
@@ -90,10 +61,10 @@ pub fn a_node_syncs_its_peers_soon_after_its_bootstrap(cluster: &mut Cluster) {
     assert!(KEYS.iter().all(|key| has_value(&cluster.nodes[C].store, key)));
 }
 
-/// A and B start empty. Only B has C as a seed, which has the data and is unreachable for some
-/// seconds. A and B must not mistake each other's empty stores for the cluster's data.
+/// A and B start empty. Only B has C as a seed, which has the data and is unreachable for a
+/// while. A and B must not mistake each other's empty stores for the cluster's data.
 pub fn two_new_nodes_wait_for_the_node_with_the_data(cluster: &mut Cluster) {
-    let partition_ms = 1_000 + 5 * cluster.net.below(1_500);
+    let partition_ms = 1_000 + 5 * cluster.net.below(4_000);
     let storage = if cluster.seed & 1 == 0 { Durable } else { InMemory };
 
     // A and B stop before their first tick, so only C is running.
@@ -122,21 +93,22 @@ pub fn two_new_nodes_wait_for_the_node_with_the_data(cluster: &mut Cluster) {
     assert!(is_ready(cluster, B), "B never becomes ready");
 }
 
-/// B waits for its seed A, which has the data and is unreachable. C knows only B, so it does not
-/// announce a bootstrap until A dials it. That happens during a round from C to B, which then
-/// passes on a part of the data. B must not take that part for a full copy.
+/// B waits for its seed A, which has the data and is unreachable. C knows only B. A dials C
+/// during a round from C to B, which then passes on a part of the data. B must not take that part
+/// for a full copy.
 pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluster) {
     // B and C stop before their first tick, so only A is running.
     cluster.heal_network();
-    cluster.add_node(Durable, &[C]);
+    cluster.add_node(Durable, &[]);
     cluster.add_node(Durable, &[A]);
     cluster.add_node(Durable, &[B]);
     cluster.crash(B);
     cluster.crash(C);
-    cluster.run_for(12_000, 1_000);
+    cluster.run_for(5_000, 1_000);
     cluster.put_all_keys(A);
     cluster.fsync(A);
     cluster.crash(A);
+    cluster.nodes[A].machine.seed_addresses = vec![C];
 
     cluster.partition(A, &[B]);
     cluster.restart(B);
@@ -154,7 +126,7 @@ pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluste
     cluster.restart(A);
     cluster.run_until(1_000, 5, |cluster| cluster.nodes[C].store.size().keys > 0);
     cluster.crash(A);
-    for _ in (0..SEED_WAIT_MS + 2_000).step_by(50) {
+    for _ in (0..12_000).step_by(50) {
         cluster.tick(50);
         check_has_data_if_ready(cluster, B, &[]);
     }
@@ -176,11 +148,11 @@ pub fn a_peer_that_finds_data_during_its_round_is_no_source(cluster: &mut Cluste
 /// B starts with the seeds A, which has the data but cannot dial B, and C, which is empty. A client
 /// writes on B, and B sends the write to C. That must not make C look like a source of the data.
 pub fn a_local_write_does_not_end_a_bootstrap(cluster: &mut Cluster) {
-    // B stops before its first tick, so A and C start as two separate clusters.
+    // B stops before its first tick, so A starts alone, and C waits for B.
     cluster.heal_network();
     cluster.add_node(Durable, &[]);
     cluster.add_node(Durable, &[A, C]);
-    cluster.add_node(Durable, &[]);
+    cluster.add_node(Durable, &[B]);
     cluster.crash(B);
     cluster.run_for(10_000, 100);
     cluster.put_all_keys(A);
@@ -208,9 +180,9 @@ pub fn nodes_become_ready_under_constant_writes(cluster: &mut Cluster) {
     let batch_delay_ms = [1_000, 300, 100, 0][cluster.seed as usize % 4];
     let duration_ms = if cfg!(debug_assertions) { 16_000 } else { 60_000 };
 
-    // A has been serving alone for an hour when its seed B starts for the first time.
+    // A has been serving alone for an hour when B starts for the first time.
     cluster.heal_network();
-    cluster.add_node(Durable, &[B]);
+    cluster.add_node(Durable, &[]);
     cluster.run_for(3_600_000, 1_000);
     cluster.put_all_keys(A);
     cluster.add_node(Durable, &[A]);

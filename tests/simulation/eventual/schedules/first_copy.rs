@@ -1,8 +1,8 @@
-//! Scripted schedules about data that arrives after a node has given up on a seed.
+//! Scripted schedules about a first copy that comes late, or is interrupted.
 //!
-//! Such a node must not be ready with a part of that data. But it must not take every later change
-//! of the cluster for a late copy either, or it would wait for nodes that it does not need. These
-//! schedules look for both mistakes in `src/replication/readiness/late_copy.rs`.
+//! A new node must not be ready with none or a part of the data. But once it has a copy, it must
+//! not wait for nodes that it does not need. These schedules look for both mistakes in
+//! `src/replication/readiness/`.
 
 use super::readiness::is_ready;
 use super::{A, B, C, D};
@@ -12,17 +12,16 @@ use crate::eventual::machine::Storage::{Durable, InMemory};
 use crate::eventual::node::has_value;
 use crate::network::NodeIndex;
 
-/// B and C start two seconds apart while their seed A is down. B gives up first, and a client
-/// writes there, so C gets a complete sync with data. That says nothing about A's keys.
+/// B and C start two seconds apart while their seed A is down. A client writes on B, so C gets a
+/// whole sync with data. That says nothing about A's keys.
 pub fn no_node_is_ready_with_a_part_of_a_late_seeds_data(cluster: &mut Cluster) {
     start_with_data_and_crash(cluster);
     cluster.add_node(Durable, &[A, C]);
     cluster.run_for(2_000, 50);
     cluster.add_node(Durable, &[A, B]);
-    cluster.run_until(12_000, 50, |cluster| is_ready(cluster, B));
     cluster.put(B, KEYS[0]);
-    cluster.run_for(8_000, 50);
-    assert!(is_ready(cluster, B) && is_ready(cluster, C));
+    cluster.run_for(20_000, 50);
+    assert!(!is_ready(cluster, B) && !is_ready(cluster, C));
 
     // The nodes remember the seed, even if it returns while they are starting.
     let late_node = [B, C][cluster.seed as usize % 2];
@@ -37,10 +36,11 @@ pub fn no_node_is_ready_with_a_part_of_a_late_seeds_data(cluster: &mut Cluster) 
 
 /// The seed A stays down. The data comes from its fellow member B, which has the new node C as a
 /// seed. The new nodes C and D have never heard of B.
-pub fn a_late_copy_may_come_from_a_node_that_is_no_seed(cluster: &mut Cluster) {
+pub fn a_copy_may_come_from_a_node_that_is_no_seed(cluster: &mut Cluster) {
     cluster.heal_network();
     cluster.add_node(Durable, &[]);
     cluster.add_node(Durable, &[A, C]);
+    cluster.run_for(2_000, 50);
     cluster.put_all_keys(A);
     cluster.run_for(5_000, 50);
     cluster.crash(A);
@@ -52,32 +52,20 @@ pub fn a_late_copy_may_come_from_a_node_that_is_no_seed(cluster: &mut Cluster) {
     if cluster.seed % 2 == 1 {
         cluster.crash(C);
         cluster.restart(C);
-        cluster.run_until(8_000, 50, |cluster| is_ready(cluster, C));
+        cluster.run_for(8_000, 50);
     }
-    assert!(is_ready(cluster, C) && is_ready(cluster, D));
+    assert!(!is_ready(cluster, C) && !is_ready(cluster, D));
 
     cluster.restart(B);
     interrupt_and_finish_copy(cluster, B, C);
 }
 
-/// A gave up on its seed B, which then started empty. C joins while A is down, and crashes while it
-/// is sending A the missed writes. B has them all too, so A must not wait for C, even if C got so
-/// far that B has nothing left to send.
+/// C joins while the old member A is down, and crashes while it is sending A the missed writes. B
+/// has them all too, so A must not wait for C, even if C got so far that B has nothing left to send.
 pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
-    cluster.heal_network();
-    cluster.add_node(Durable, &[B]);
-    cluster.run_for(12_000, 50);
-
-    // A may or may not have met its seed before it goes down.
-    if cluster.seed.is_multiple_of(2) {
-        cluster.add_node(Durable, &[A]);
-        cluster.run_for(5_000, 50);
-        cluster.crash(A);
-    } else {
-        cluster.crash(A);
-        cluster.add_node(Durable, &[]);
-        cluster.run_for(5_000, 50);
-    }
+    cluster.start_full_mesh(&[Durable; 2]);
+    cluster.run_for(5_000, 50);
+    cluster.crash(A);
 
     cluster.add_node(Durable, &[B]);
     cluster.put_all_keys(B);
@@ -87,7 +75,7 @@ pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.add_firewall(B, A);
     cluster.restart(A);
     run_until_it_has_a_part(cluster, A);
-    if cluster.seed % 4 >= 2 {
+    if cluster.seed % 2 == 1 {
         let has_all = |cluster: &Cluster| count_copied_keys(cluster, A) == KEYS.len() - 1;
         cluster.run_until(10_000, 1, has_all);
     }
@@ -101,7 +89,7 @@ pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
 
 /// C joins through A while its other seed B is down. A knows B, so C's copy is that of B's cluster,
 /// and C stays ready when B returns with writes that only B has.
-pub fn the_return_of_a_known_member_is_no_late_copy(cluster: &mut Cluster) {
+pub fn a_complete_node_stays_ready_when_a_member_returns(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[Durable; 2]);
     cluster.run_for(2_000, 50);
     cluster.put(A, KEYS[0]);
@@ -120,11 +108,14 @@ pub fn the_return_of_a_known_member_is_no_late_copy(cluster: &mut Cluster) {
     cluster.check_convergence();
 }
 
-/// B has given up on A, and restarts after its handshake with A, but before A's first batch.
+/// B has a write of its own, and restarts both before and after its first handshake with A.
 pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
     start_with_data_and_crash(cluster);
     cluster.add_node(Durable, &[A]);
+    cluster.put(B, KEYS[0]);
     cluster.run_for(12_000, 50);
+    cluster.crash(B);
+    cluster.restart(B);
 
     cluster.add_firewall(A, B);
     cluster.restart(A);
@@ -137,73 +128,10 @@ pub fn a_known_seed_is_still_awaited_after_a_restart(cluster: &mut Cluster) {
     interrupt_and_finish_copy(cluster, A, B);
 }
 
-/// C has given up on A and on B, which have never met. Both turn up, and B has only one key. The
-/// end of B's sync must not make C ready while A is still connected.
-pub fn a_small_sync_does_not_end_a_large_copy(cluster: &mut Cluster) {
-    cluster.start_full_mesh(&[Durable]);
-    cluster.put_all_keys(A);
-    cluster.add_node(Durable, &[]);
-    cluster.partition(C, &[A, B]);
-    cluster.add_node(Durable, &[A, B]);
-    cluster.run_for(12_000, 50);
-
-    // After a restart with a key of its own, C has no other reason to wait for a new peer.
-    cluster.put(C, KEYS[0]);
-    cluster.run_for(5_000, 50);
-    cluster.crash(C);
-    cluster.restart(C);
-    cluster.run_for(8_000, 50);
-    cluster.put(B, KEYS[0]);
-
-    // C finds both, but only A can dial back.
-    cluster.heal_partitions();
-    cluster.partition(A, &[B]);
-    cluster.add_firewall(B, C);
-    run_until_it_has_a_part(cluster, C);
-
-    // A's sync stalls, too briefly for a connection to time out. Meanwhile, B sends its key.
-    cluster.partition(A, &[C]);
-    cluster.firewalls.clear();
-    cluster.run_for(1_500, 5);
-    assert!(!is_ready(cluster, C), "C is ready with a part");
-
-    // The messages that were lost break A's connection, and its next sync brings the rest.
-    cluster.heal_network();
-    cluster.run_for(30_000, 50);
-    assert!(is_ready(cluster, C), "C never becomes ready");
-    assert_eq!(count_copied_keys(cluster, C), KEYS.len() - 1);
-}
-
-/// C has given up on A and on B, which have never met. B sends its only key while A, which C has
-/// already found, cannot dial back. A's copy is still to come.
-pub fn a_small_sync_does_not_replace_a_later_copy(cluster: &mut Cluster) {
-    cluster.start_full_mesh(&[Durable]);
-    cluster.put_all_keys(A);
-    cluster.add_node(Durable, &[]);
-    cluster.partition(C, &[A, B]);
-    cluster.add_node(Durable, &[A, B]);
-    cluster.run_for(12_000, 50);
-    cluster.put(B, KEYS[0]);
-
-    cluster.heal_partitions();
-    cluster.partition(A, &[B]);
-    cluster.add_firewall(A, C);
-    cluster.add_firewall(B, C);
-    cluster.run_for(8_000, 50);
-    assert!(cluster.nodes[C].knows(cluster.nodes[A].id()));
-
-    cluster.firewalls.remove(&(B, C));
-    cluster.run_for(8_000, 50);
-    assert!(has_value(&cluster.nodes[C].store, KEYS[0]));
-
-    cluster.firewalls.clear();
-    interrupt_and_finish_copy(cluster, A, C);
-}
-
-/// B and C have given up on A without meeting. A introduces them, and crashes while it is copying
+/// B and C are waiting for A, and have not met. A introduces them, and crashes while it is copying
 /// to both. They have the same part, so a sync between them must not end the wait, even if it
 /// brings a key that a client has written.
-pub fn a_fellow_receiver_does_not_end_a_late_copy(cluster: &mut Cluster) {
+pub fn a_fellow_receiver_does_not_end_a_bootstrap(cluster: &mut Cluster) {
     start_with_data_and_crash(cluster);
     cluster.add_node(Durable, &[A]);
     cluster.add_node(Durable, &[A]);
@@ -241,7 +169,7 @@ pub fn a_fellow_receiver_does_not_end_a_late_copy(cluster: &mut Cluster) {
 
 /// The in-memory seed A restarts halfway through its copy to C, and so stops being a member. Its
 /// fellow member B has the rest, so C must go on waiting.
-pub fn a_late_copy_outlasts_its_source(cluster: &mut Cluster) {
+pub fn a_bootstrap_outlasts_its_source(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[InMemory, Durable]);
     cluster.run_for(2_000, 50);
     cluster.put_all_keys(A);
@@ -267,7 +195,7 @@ pub fn a_late_copy_outlasts_its_source(cluster: &mut Cluster) {
     finish_copy(cluster, B, C);
 }
 
-/// B has given up on its seed C. Then C starts empty, with the seed A. So A's cluster is the one
+/// B waits for its seed C. Then C starts empty, with the seed A. So A's cluster is the one
 /// that B was meant to join, and B learns of it from C.
 pub fn a_seed_may_introduce_the_cluster_from_which_it_copies(cluster: &mut Cluster) {
     start_with_data_and_crash(cluster);
@@ -277,7 +205,7 @@ pub fn a_seed_may_introduce_the_cluster_from_which_it_copies(cluster: &mut Clust
     cluster.add_node(Durable, &[A]);
     cluster.run_for(3_000, 50);
     assert!(cluster.nodes[B].knows(cluster.nodes[C].id()));
-    assert!(is_ready(cluster, B), "B waits although no data has arrived");
+    assert!(!is_ready(cluster, B), "B takes the empty C for the whole cluster");
 
     // C gets no records from A, so it has none to pass on.
     cluster.add_firewall(A, C);
