@@ -1,12 +1,8 @@
 //! Refusing the requests that need `--raft` in eventual mode, and warning the operator about them.
 //!
-//! A client sends `WATCH n`, reads `n`, and stores the next number in a transaction. A node with
-//! peers refuses the `WATCH`, but some libraries only return `false`, which the program may never
-//! check. As in Redis, the transaction then commits unguarded. Every increment is acknowledged,
-//! although concurrent ones overwrite each other.
-//!
-//! The node cannot tell that program from one which falls back to a plain transaction on purpose.
-//! So it lets the transaction commit, and reports the refusal in its log, where no library can hide
+//! A client sends `INCR n`, which a node with peers refuses. Some libraries hide the error, and
+//! fall back to `GET` and `SET`. Every increment is then acknowledged, although concurrent ones
+//! overwrite each other. So the node also reports the refusal in its log, where no library can hide
 //! it.
 //!
 //! # Invariants

@@ -100,8 +100,9 @@ fn find_mistakes(spec: &CommandSpec, args: Args, command: ParsedCommand) -> Vec<
             }
         }
         ParsedCommand::Server(..) => {
-            // A row such as that of `EVAL` says that the command writes, but names no key.
-            let uses_keys = spec.writes || !named_keys.is_empty();
+            // The row of `EVAL` says that it writes, and that of `DBSIZE` that it reads, but
+            // neither names a key.
+            let uses_keys = spec.writes || spec.is_read_only() || !named_keys.is_empty();
             if uses_keys && is_queued(args) {
                 mistakes.push(QUEUED_ON_KEYS);
             }

@@ -66,17 +66,6 @@ fn many_clients_cause_one_warning_of_each_kind() {
     assert_warnings(&peer, &[]);
 }
 
-/// Redis does the same, and a program that falls back to a plain transaction relies on it.
-#[test]
-fn a_transaction_after_a_refused_watch_commits() {
-    let [node, _peer] = start_linked([Node::memory(), Node::memory()]);
-
-    node.connect().check(
-        "WATCH n                     -> -ERR WATCH is not supported…
-         MULTI; SET n 1; EXEC; GET n -> +OK; +QUEUED; [+OK]; '1'",
-    );
-}
-
 /// Stops `node`, and checks that it has warned once about each of `kinds`, and named no key.
 #[track_caller]
 fn assert_warnings(node: &Server, kinds: &[&str]) {

@@ -4,7 +4,16 @@
 //! A *schedule* lists round trips, separated by ` | `. Ann sends them, except those that begin with
 //! `Bob: `. The last one ends with Ann's `EXEC`.
 
-use crate::common::{Node, RaftCluster, WAIT_TIMEOUT};
+use kvstore::random::Random;
+
+use crate::common::{
+    Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT, assert_like, pick, seed_or,
+    start_in_memory,
+};
+
+/// The reply to `EXEC` if every `WATCH` was refused.
+const REFUSED_WATCH_ERROR: &str =
+    "-EXECABORT …WATCH on this connection was refused. It is safe to retry (nothing was changed)";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Exec {
@@ -80,6 +89,63 @@ fn a_watch_is_neither_a_hit_nor_a_miss() {
         assert_eq!(connection.info_number("keyspace_hits"), 1);
         assert_eq!(connection.info_number("keyspace_misses"), 0);
     }
+}
+
+/// Some clients ignore the reply to `WATCH`, and a pool then gives the connection to another user.
+#[test]
+fn a_refused_watch_stops_the_next_transaction_and_no_other() {
+    let alone = Node::memory().start();
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
+    let [with_peer, _peer] = start_in_memory(&[]);
+
+    for node in [&alone, &cluster[0], &cluster[1], &with_peer] {
+        send_random_watches(&mut node.connect(), &mut Random(seed_or(1)));
+    }
+}
+
+/// Sends valid and invalid `WATCH`es, transactions, and the commands that unwatch all keys.
+fn send_random_watches(connection: &mut RawConnection, random: &mut Random) {
+    let too_long = format!("WATCH watched {}", "k".repeat(70_000));
+    let mut was_refused = false;
+    let mut was_accepted = false;
+
+    for step in 0..200 {
+        match random.below(5) {
+            0..3 => {
+                let watch = pick(random, &["WATCH watched", "WATCH watched", "watch", &too_long]);
+                if connection.query(watch) == "+OK" {
+                    was_accepted = true;
+                } else {
+                    was_refused = true;
+                }
+                continue;
+            }
+            3 => {
+                let replies =
+                    connection.pipeline(&format!("MULTI; SET {step} v; EXEC; DEL {step}"));
+                let expected = match (was_refused, was_accepted) {
+                    (false, _) => "[+OK]; :1".into(),
+                    (true, true) => "*-1; :0".into(),
+                    (true, false) => format!("{REFUSED_WATCH_ERROR}; :0"),
+                };
+                assert_like(replies[2..].join("; "), expected);
+            }
+            _ => _ = connection.query(pick(random, &["UNWATCH", "MULTI; DISCARD", "RESET"])),
+        }
+        was_refused = false;
+        was_accepted = false;
+    }
+}
+
+/// This refusal comes before the request reaches the code that watches keys.
+#[test]
+fn a_watch_that_lacks_the_password_stops_the_transaction_too() {
+    let server = Server::with_password("secret", &[]);
+
+    server.connect().check(&format!(
+        "WATCH k; AUTH secret         -> -NOAUTH …; +OK
+         MULTI; SET k 1; EXEC; GET k  -> +OK; +QUEUED; {REFUSED_WATCH_ERROR}; nil"
+    ));
 }
 
 fn check_everywhere(schedules: &[impl AsRef<str>], expected: Exec) {

@@ -33,7 +33,6 @@ pub const UPDATES: &[&str] = &[
     "SETRANGE $key 3 x",
     "RENAME $key renamed",
     // `EXEC` handles a server command or an invalid request by itself, after the writes.
-    "MULTI; INCR $key; DBSIZE; EXEC",
     "MULTI; SET $key 2; PING; EXEC",
     "MULTI; SET $key 2; ECHO hello; EXEC",
     "MULTI; SET $key 2; UNWATCH; EXEC",
