@@ -6,7 +6,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::base::types::RunId;
+use crate::base::types::{RUN_ID_MAX, RunId};
 
 /// The number of low bits of a [`RunId`] that are random.
 const RUN_ID_RANDOM_BITS: u32 = 22;
@@ -22,12 +22,12 @@ pub fn random_id() -> u64 {
 /// Generates the id for a new run of a node's process.
 ///
 /// The high bits hold the wall-clock time in milliseconds, so a later run gets a greater id as long
-/// as the clock is correct. The low bits are random.
+/// as the clock is correct, except when those bits wrap around in 2039. The low bits are random.
 pub fn new_run_id() -> RunId {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time_bits = (since_epoch.as_millis() as u64) << RUN_ID_RANDOM_BITS;
     let random_bits = random_id() >> (u64::BITS - RUN_ID_RANDOM_BITS);
-    time_bits | random_bits
+    (time_bits | random_bits) & RUN_ID_MAX
 }
 
 /// A pseudorandom number generator: `Random(seed)` always yields the same sequence.

@@ -142,10 +142,13 @@ impl Entry {
     /// Returns the time from which the age of a tombstone counts.
     ///
     /// That is the timestamp of the delete. The tombstone of an expired value keeps the value's
-    /// version, which may be much older, so its age counts from the expiry instead.
+    /// version, which may be much older, so its age counts from the expiry instead. It never counts
+    /// from before the write that set that expiry, which the peers must get first.
     pub fn deleted_at(&self) -> Timestamp {
-        let expired_at = self.expiry_ms().map_or(0, timestamp_from_millis);
-        self.version().timestamp().max(expired_at)
+        match self.expiry_ms() {
+            Some(expiry_ms) => timestamp_from_millis(expiry_ms).max(self.version().changed_at()),
+            None => self.version().timestamp(),
+        }
     }
 
     #[inline]

@@ -3,6 +3,7 @@
 //! Start with the files about the data:
 //!
 //! - Every write reaches every node, despite crashes and partitions: `convergence.rs`.
+//! - The later write wins, and a change of expiry brings nothing back: `write_order.rs`.
 //! - A deleted key stays deleted, and its memory is freed in the end: `tombstones.rs`.
 //! - One wrong clock does not make values expire early or late: `clocks.rs`.
 //! - Records from the future are refused, and can be repaired: `future_timestamps.rs`.
@@ -46,4 +47,5 @@ mod remedies;
 mod seeds;
 mod slow_links;
 mod tombstones;
+mod write_order;
 pub mod wrong_clock;
