@@ -10,6 +10,7 @@ use std::ops::Range;
 use super::Node;
 use super::commit_dependencies::{CommitDependencies, WriteSource};
 use super::connection_state::Activity;
+use crate::base::clock;
 use crate::base::error::Result;
 use crate::base::types::LogPosition;
 use crate::config::Configuration;
@@ -59,6 +60,21 @@ impl Context<'_> {
             // If this fails, the batch's own commit fails too, and reports the error.
             let _ = log.persist(position);
         }
+    }
+
+    /// Waits until an expiry can be computed from this node's time, which after a suspend needs a
+    /// peer's clock. Fails if no peer answers. The caller must hold no lock.
+    #[inline]
+    pub(super) fn wait_for_reliable_time(&mut self) -> Result<()> {
+        // Only a reading of the clock notices a jump. One for each batch is enough, because a later
+        // suspend comes after the batch's requests were sent.
+        self.activity.batch_time();
+
+        if clock::global().may_lag() {
+            self.activity.forget_batch_time();
+            clock::global().wait_while_lagging()?;
+        }
+        Ok(())
     }
 
     /// Records that the batch has written, so that a failed commit has an unknown outcome.

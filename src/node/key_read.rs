@@ -13,8 +13,8 @@ use crate::store::record::{Entry, Record};
 /// Receives the index and the value of each key of a multi-key read; `None` if the key has no
 /// value. The callback runs while the key's shard is locked, so it should only copy the value.
 ///
-/// In Raft mode, a read that finds expired values starts over from index 0. The callback must then
-/// discard what it has received.
+/// In Raft mode, a read of values that may have expired starts over from index 0. The callback must
+/// then discard what it has received.
 pub type MultiReadCallback<'l> = dyn FnMut(usize, Option<CurrentValue>) -> Result<()> + 'l;
 
 /// A key that may be read now. Drop this soon, because it can hold the lock of a shard.

@@ -102,6 +102,16 @@ impl ClockSamples {
         }
     }
 
+    /// Whether the last vote has kept a time that a suspend may have made too early.
+    pub(super) fn may_have_slept(&self) -> bool {
+        self.may_have_slept
+    }
+
+    /// Returns the monotonic time of the last jump, or of the start if there was none.
+    pub(super) fn wait_started_ms(&self) -> i64 {
+        self.wait_deadline_ms - CONFIRMATION_TIMEOUT_MS
+    }
+
     /// Marks the time as established if the node has no peers and its wait has timed out.
     /// Otherwise, the first node to join could drag a long-running node back to an earlier time.
     pub(super) fn establish_if_long_alone(&mut self, monotonic_ms: i64) {

@@ -80,6 +80,21 @@ fn after_a_suspend_one_peer_corrects_the_time_and_half_of_the_members_confirm_it
     }
 }
 
+/// Two processes on one machine. Each has rounded its offset differently, but a client that writes
+/// at one and then at the other must get timestamps in that order.
+#[test]
+fn a_correct_clock_orders_readings_within_one_millisecond() {
+    let start_process =
+        || ClusterClock::new(Box::new(SystemTimeSource { started_at: Instant::now() }));
+    let clocks = [start_process(), start_process()];
+
+    for clock in clocks.iter().cycle().take(100) {
+        let before = clock.source.wall();
+        let reading = clock.now();
+        assert!((before..=clock.source.wall()).contains(&reading));
+    }
+}
+
 #[test]
 fn an_isolated_node_falls_back_to_its_local_clock_after_the_timeout() {
     let (machine, clock) = clock_with_peers(2);
@@ -89,6 +104,45 @@ fn an_isolated_node_falls_back_to_its_local_clock_after_the_timeout() {
     machine.advance(CONFIRMATION_TIMEOUT_MS + 1);
     assert_eq!(clock.now_ms(), machine.wall_ms());
     assert!(clock.is_confirmed());
+}
+
+#[test]
+fn only_a_jump_ahead_that_no_peer_has_explained_delays_expiries() {
+    for (peer_count, jump_ms, may_lag) in
+        [(2, HOUR_MS, true), (2, -HOUR_MS, false), (0, HOUR_MS, false)]
+    {
+        let (machine, clock) = clock_with_peers(peer_count);
+        machine.jump(jump_ms);
+        assert_eq!(clock.is_reliable(), !may_lag);
+
+        machine.advance(LAG_WAIT_MS);
+        assert_eq!(clock.wait_while_lagging().is_err(), may_lag);
+
+        machine.advance(CONFIRMATION_TIMEOUT_MS);
+        assert!(clock.wait_while_lagging().is_ok());
+    }
+}
+
+/// A node with correct clocks is suspended again and again. Its peers answer late, or not at all.
+#[test]
+fn a_time_that_counts_as_reliable_is_correct_after_any_suspend() {
+    for seed in 0..200 {
+        let mut random = Random(seed);
+        let peer_count = random.below(5);
+        let (machine, clock) = clock_with_peers(peer_count);
+
+        for _ in 0..50 {
+            let peer = random.below(peer_count + 1);
+            match random.below(4) {
+                0 => machine.jump(2 * TOLERANCE_MS + random.below(HOUR_MS as u64) as i64),
+                1 if peer > 0 => clock.record_sample(&peer.to_string(), machine.wall_ms()),
+                2 if peer > 0 => clock.clear_sample(&peer.to_string()),
+                _ => machine.advance(random.below(40_000) as i64),
+            }
+
+            assert_eq!(clock.is_reliable(), clock.now_ms() == machine.wall_ms(), "seed {seed}");
+        }
+    }
 }
 
 #[test]

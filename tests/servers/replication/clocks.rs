@@ -6,13 +6,24 @@
 //! what happens when a wrong time has got into a record all the same.
 
 use std::ops::RangeInclusive;
+use std::time::UNIX_EPOCH;
 
 use super::wrong_clock::{DAY_MS, WrongClock};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, Server, assert_ok, free_port, query, readiness, replicate,
-    replication_number, start_in_memory, start_linked, wait_for_peer_row, wait_for_peer_state,
-    wait_for_reply, wait_for_value, wait_until, wait_until_lost, wait_until_ready,
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_like, assert_ok, free_port, query, readiness,
+    replicate, replication_number, start_in_memory, start_linked, wait_for_peer_row,
+    wait_for_peer_state, wait_for_reply, wait_for_value, wait_until, wait_until_lost,
+    wait_until_ready,
 };
+
+/// Each way to give the key `k` an hour to live, from now.
+const WRITES_FOR_AN_HOUR: [&str; 5] = [
+    "SET k v EX 3600",
+    "PSETEX k 3600000 v",
+    "SET k v; EXPIRE k 3600",
+    "SET k v; GETEX k EX 3600",
+    "MULTI; SET k v; EXPIRE k 3600; EXEC",
+];
 
 // A day is 86,400 s. A measured difference is not exact, so these match only its first digits.
 const PEER_IS_A_DAY_AHEAD: &str = "clock_ahead_ms=86";
@@ -51,6 +62,85 @@ fn one_wrong_clock_is_outvoted_by_two_correct_ones() {
     clock.set_ahead(0);
     replicate(&c, "SET after v", &b);
     wait_until_ready(&c);
+}
+
+/// A suspend stops the monotonic clock, so to a node it looks like a jump of the wall clock. If the
+/// node added an hour to its old time, the value would expire once the node has the right time.
+#[test]
+fn a_value_that_is_written_right_after_a_suspend_gets_its_whole_lifetime() {
+    const SCRIPT: &str = r#"EVAL 'return redis.call("SETEX", KEYS[1], 3600, "v")' 1 k"#;
+
+    let Some(clock) = WrongClock::create(0) else { return };
+    let eventual = start_linked([Node::memory(), Node::memory()].map(|node| clock.attach_to(node)));
+    let raft =
+        RaftCluster::from_nodes([Node::raft(), Node::raft()].map(|node| clock.attach_to(node)));
+
+    let mut cases = vec![(&raft[0], SCRIPT), (&raft[1], SCRIPT)];
+    for node in [&eventual[0], &raft[0], &raft[1]] {
+        cases.extend(WRITES_FOR_AN_HOUR.map(|write| (node, write)));
+    }
+
+    for (days, (node, write)) in (1..).zip(cases) {
+        let mut connection = node.connect();
+        clock.set_ahead(days * DAY_MS);
+        let replies = connection.query(write);
+        assert!(!replies.contains('-'), "{write}: {replies}");
+
+        // By the old time, the value would have expired almost a day ago.
+        let expiry = connection.query("EXPIRETIME k")[1..].parse::<u64>().expect("an expiry");
+        let now = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() + days * DAY_MS / 1_000;
+        assert!((now..=now + 3_601).contains(&expiry), "{write}: expires at {expiry}, now {now}");
+    }
+}
+
+#[test]
+fn after_a_suspend_a_node_that_reaches_no_peer_refuses_only_relative_expiries() {
+    let Some(clock) = WrongClock::create(0) else { return };
+    let [a, mut b] = start_linked([Node::disk(), Node::disk()].map(|node| clock.attach_to(node)));
+    replicate(&a, "SET k v", &b);
+    b.kill();
+    wait_until_lost(&a, b.port);
+    let mut connection = a.connect();
+
+    clock.set_ahead(DAY_MS);
+
+    for write in WRITES_FOR_AN_HOUR {
+        assert_like(connection.query(write), "…-CLUSTERDOWN …after a suspend…(not stored)");
+    }
+    connection.check("TTL k; SET k v EXAT 4200000000 -> :-1; +OK");
+
+    b.restart();
+    wait_for_reply(&a, "SET k v EX 3600", "OK");
+}
+
+/// The leader has deleted one key of a group, and the others still look live by the follower's
+/// clock. A read of the deleted key must then not find the others.
+#[test]
+fn a_follower_with_a_slow_clock_finds_all_or_none_of_the_keys_that_expire_together() {
+    // Clocks that are less than a second apart count as correct.
+    const LEADER_AHEAD_MS: u64 = 900;
+    const KEY_COUNT: usize = 50;
+
+    let Some(clock) = WrongClock::create(LEADER_AHEAD_MS) else { return };
+    let cluster = RaftCluster::from_nodes([clock.attach_to(Node::raft()), Node::raft()]);
+    let mut leader = cluster[0].connect();
+    let mut follower = cluster[1].connect();
+    let keys: Vec<String> = (0..KEY_COUNT).map(|number| format!("k{number}")).collect();
+    let writes: String = keys.iter().map(|key| format!("SET {key} v PX 300; ")).collect();
+    let keys = keys.join(" ");
+
+    for read in ["MGET", "EXISTS"] {
+        leader.query(&format!("MULTI; {writes}EXEC"));
+        wait_until("the first key expires", || leader.query("GET k0") == "nil");
+
+        let reply = follower.query(&format!("{read} {keys}"));
+        assert!(reply == ":0" || reply.matches("nil").count() == KEY_COUNT, "{read}: {reply}");
+    }
+
+    // The leader's answer has the values and the expiries that are left.
+    leader.check("SET lasting 1; SET brief 2 PX 1000 -> +OK; +OK");
+    let reply = follower.query("MGETPXAT k0 lasting brief");
+    assert_like(reply, "[nil, :-2, '1', :-1, …]");
 }
 
 /// An in-memory node is restarted again and again on a machine whose clock is a day ahead, and is a
