@@ -13,7 +13,9 @@
 //! `FLUSHALL` is encoded as a tombstone without a key. Such a record occurs only in the Raft log.
 
 use crate::base::error::Result;
+use crate::base::types::Index;
 use crate::command::operation::atomic::ATOMIC_OPS_MAX;
+use crate::raft::log::RaftLog;
 use crate::raft::{Entry, Payload};
 use crate::store::KeyValueStore;
 use crate::store::record::{HEADER_BYTES, Record, decode_sequence};
@@ -92,4 +94,10 @@ pub fn changes(entry: &Entry) -> impl Iterator<Item = RaftRecord<'_>> + Clone {
         Ok(record) => record,
         Err(error) => panic!("a validated log entry has a malformed record: {error}"),
     })
+}
+
+/// Returns the index of the last entry in memory that changes the store, applied or not.
+pub(crate) fn last_change_index(log: &RaftLog) -> Option<Index> {
+    let mut indexes = log.last_compacted.index + 1..=log.last().index;
+    indexes.rfind(|&index| log.get(index).is_some_and(|entry| changes(entry).next().is_some()))
 }

@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use super::*;
 use crate::durability::files::DiskFiles;
-use crate::durability::manifest::{self, MANIFEST_FILE, ManifestWriter};
+use crate::durability::manifest::{self, ManifestWriter};
 
 #[test]
 fn consecutive_manifests_differ_in_length() {

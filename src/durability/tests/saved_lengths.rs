@@ -184,39 +184,6 @@ fn a_log_stays_listed_until_the_manifest_lists_the_snapshot_that_replaces_it() {
     assert_eq!(manifest::read(&driver.disk).unwrap().segments, segments_of(&driver.disk));
 }
 
-/// A member that has started with a shorter log keeps the watermark 0 until its next delete.
-#[test]
-fn a_member_that_once_had_a_shorter_log_is_not_excused_for_later_damage() {
-    let disk = ModelDisk::default();
-    let node = LogUser::start(&disk, Role::Member).unwrap();
-    node.write_frames(1).unwrap();
-    node.log.finish().unwrap();
-    disk.truncate_and_sync(FIRST_LOG, 0, LOG_HEADER_BYTES as u64 + 1).unwrap();
-
-    let healed = LogUser::start(&disk, Role::Member).unwrap();
-    assert_eq!(healed.log.stable_watermark(), 0);
-    healed.write_frames(1).unwrap();
-    healed.log.finish().unwrap();
-    disk.overwrite(&newest_log(&disk), LOG_HEADER_BYTES as u64, b"damage").unwrap();
-
-    assert!(matches!(LogUser::start(&disk, Role::Member), Err(Error::Corrupt(_))));
-}
-
-#[test]
-fn a_shorter_newest_log_does_not_excuse_the_older_logs_of_a_member() {
-    let disk = ModelDisk::default();
-    LogUser::start(&disk, Role::Member).unwrap().write_frames(1).unwrap();
-    let node = LogUser::start(&disk, Role::Member).unwrap();
-    node.write_frames(1).unwrap();
-    node.log.finish().unwrap();
-
-    for log in [FIRST_LOG, &newest_log(&disk)] {
-        disk.truncate_and_sync(log, 0, LOG_HEADER_BYTES as u64).unwrap();
-    }
-
-    assert!(matches!(LogUser::start(&disk, Role::Member), Err(Error::Corrupt(_))));
-}
-
 /// A copy of a running node can have the beginning of a log, and the snapshot that replaces it.
 #[test]
 fn a_log_that_a_snapshot_replaces_may_be_shorter_than_its_saved_length() {

@@ -7,7 +7,6 @@
 use super::*;
 use crate::durability::files::publish;
 use crate::durability::inspection::inspect;
-use crate::durability::manifest::MANIFEST_FILE;
 
 const SNAPSHOT: SegmentName = SegmentName { number: 2, kind: SegmentKind::Snapshot };
 const NEW_LOG: SegmentNumber = 3;
@@ -114,7 +113,11 @@ fn an_old_copy_is_noticed_although_it_has_a_snapshot() {
     driver.log.save_stable_watermark(WATERMARK).unwrap();
     copy.insert(MANIFEST_FILE.into(), driver.disk.contents(MANIFEST_FILE));
 
-    assert_eq!(recover_watermark(&ModelDisk::with_contents(&copy)).unwrap(), 0);
+    let copy = ModelDisk::with_contents(&copy);
+    assert!(matches!(recover_watermark(&copy), Err(Error::Corrupt(_))));
+
+    remove_length_lines(&copy);
+    assert_eq!(recover_watermark(&copy).unwrap(), 0);
 }
 
 /// `--salvage` starts without that snapshot, and so without the deletes that it should have had.

@@ -5,8 +5,8 @@ use std::fs;
 
 use crate::common::disk::directory_contents;
 use crate::common::{
-    FAST_ELECTIONS, Node, Output, RaftCluster, assert_has, assert_lacks_message, assert_ok, query,
-    run, wait_until_not_ready, wait_until_ready,
+    FAST_ELECTIONS, Node, Output, RaftCluster, assert_has, assert_lacks_message, assert_ok, export,
+    query, run, wait_for_reply, wait_until_not_ready, wait_until_ready,
 };
 
 const LOG_HEADER_BYTES: u64 = 36;
@@ -78,74 +78,127 @@ fn a_member_whose_log_was_cut_back_to_its_header_is_refused() {
     run_with(&cluster[0], &["--check"]).expect(1, "…", &format!("…{SHORT_LOG}…"));
 }
 
-/// Only `--fsync always` replaces the file `recent`, so the evidence of the loss stays around.
 #[test]
-fn a_lone_node_that_has_continued_after_a_cut_may_get_a_seed() {
-    let mut node = start_lone_node();
-    assert_ok(&node, "SET cut-key value");
-    assert_ok(&node, "SET witness value");
-    node.kill();
-    node.cut_log_within("cut-key");
-
-    node.options.push("--fsync=everysec".into());
-    node.restart();
-    wait_until_ready(&node);
-    node.stop();
-
-    run_with(&node, &["--check", "--peer", &node.address()]).expect(0, "…are valid…", "…");
-}
-
-#[test]
-fn a_lone_node_whose_log_was_cut_only_warns_unless_it_has_a_seed() {
+fn a_lone_node_whose_log_was_cut_starts_only_after_a_conversion() {
     let mut node = start_lone_node();
     for key in ["kept-key", "cut-key", "witness"] {
         assert_ok(&node, &format!("SET {key} value"));
     }
     node.kill();
     node.cut_log_within("cut-key");
+    let contents_before = directory_contents(&node.directory());
 
     // The lost entries may have added that seed as a member.
     let with_seed = run_with(&node, &["--check", "--peer", &node.address()]);
-    with_seed.expect(1, "…", &format!("…{SHORT_LOG}…"));
+    with_seed.expect(1, "…", &format!("…{SHORT_LOG}. Keep this directory…"));
 
-    run_with(&node, &["--check"]).expect(0, "…", "…This node has no peers…");
+    for options in [&["--check"][..], &[]] {
+        run_with(&node, options).expect(1, "…", &format!("…{SHORT_LOG}…--force-new-cluster…"));
+    }
+    assert!(directory_contents(&node.directory()) == contents_before, "a file has changed");
+
+    run_with(&node, &["--force-new-cluster"]).expect(0, "…", "…");
     node.restart();
-    node.wait_for_log(SHORT_LOG);
     wait_until_ready(&node);
     assert_eq!(query(&node, "EXISTS kept-key cut-key"), "1");
 }
 
-/// Each of the two elects itself, so a load balancer would send clients to separate stores.
+/// Each twin elects itself, so a load balancer would send clients to separate stores.
 #[test]
-fn a_lone_node_is_not_ready_while_its_seed_has_its_id() {
+fn of_two_lone_twins_only_the_current_one_serves_whichever_starts_or_dials() {
+    for is_outdated_first in [false, true] {
+        for does_outdated_dial in [false, true] {
+            let [mut current, mut outdated] = create_twins();
+
+            // Each start appends an entry, so the outdated twin gets the longer log. And the only
+            // write that it lacks leaves no trace in the store.
+            for _ in 0..3 {
+                restart_and_stop(&mut outdated);
+            }
+            current.restart();
+            wait_for_reply(&current, "DEL old", "1");
+            current.stop();
+
+            if does_outdated_dial {
+                outdated.seeds = vec![current.address()];
+            } else {
+                current.seeds = vec![outdated.address()];
+            }
+            if is_outdated_first {
+                outdated.restart();
+                current.restart();
+            } else {
+                current.restart();
+                outdated.restart();
+            }
+
+            check_gives_way(outdated, &current);
+        }
+    }
+}
+
+#[test]
+fn of_two_lone_twins_with_the_same_data_the_one_that_started_first_serves() {
+    let [mut first, mut second] = create_twins();
+    first.seeds = vec![second.address()];
+    second.seeds = vec![first.address()];
+
+    first.restart();
+    second.restart();
+
+    check_gives_way(second, &first);
+}
+
+/// The copy has more writes, but nothing would stop the cluster from accepting writes beside it.
+#[test]
+fn a_lone_twin_gives_way_to_a_member_of_a_working_cluster() {
+    let [mut member, mut lone] = create_twins();
+    lone.restart();
+    for number in 0..20 {
+        wait_for_reply(&lone, &format!("SET key {number}"), "OK");
+    }
+    lone.stop();
+    member.restart();
+    let mut cluster = RaftCluster { nodes: vec![member] };
+    cluster.add(Node::raft().with(&[FAST_ELECTIONS]));
+    cluster.wait_for_voters(2);
+
+    lone.seeds = vec![cluster[0].address()];
+    lone.restart();
+
+    check_gives_way(lone, &cluster[0]);
+}
+
+/// Returns two stopped nodes with the same id, each of which has the key `old`.
+fn create_twins() -> [Node; 2] {
     let mut original = start_lone_node();
+    assert_ok(&original, "SET old value");
     original.stop();
 
-    // The copy gets the longer log, which must not make it the original.
-    let mut copy = original.copy().start();
-    wait_until_ready(&copy);
-    for number in 0..5 {
-        assert_ok(&copy, &format!("SET key {number}"));
-    }
-    copy.stop();
+    let mut copy = original.copy();
+    restart_and_stop(&mut copy);
+    [original, copy]
+}
 
-    original.seeds = vec![copy.address()];
-    copy.seeds = vec![original.address()];
-    original.restart();
-    copy.restart();
+fn restart_and_stop(node: &mut Node) {
+    node.restart();
+    wait_until_ready(node);
+    node.stop();
+}
 
-    for node in [&original, &copy] {
-        // A node gives this reason only once it has elected itself.
-        let reason = wait_until_not_ready(node, "has the same id");
-        assert_has(&reason, "The copy may be either");
-        assert_lacks_message(&reason, "src/peers", "Keep clients away from");
-    }
+/// Checks that `loser` refuses writes but keeps its data, and that `winner` goes on.
+fn check_gives_way(mut loser: Node, winner: &Node) {
+    let reason = wait_until_not_ready(&loser, "This node has stopped serving");
+    assert_has(reason, "'Rejoining a cluster'");
+    assert_has(query(&loser, "SET new value"), "(not stored)");
+    assert_has(export(&loser, "--stale").success(), "old");
 
-    // A twin that merely dials a node cannot take it out of service.
-    original.seeds.clear();
-    original.restart();
-    original.wait_for_log("two running nodes have the id");
-    wait_until_ready(&original);
+    wait_until_ready(winner);
+    wait_for_reply(winner, "SET new value", "OK");
+
+    // The winner's seed may now be silent, which must not take it out of service.
+    loser.stop();
+    wait_until_ready(winner);
 }
 
 fn start_lone_node() -> Node {

@@ -1,15 +1,14 @@
-//! A closing terminal sends `SIGHUP`. A node that would leave its cluster at Ctrl-C then leaves
-//! too, and any other node ends at once.
+//! A closing terminal sends `SIGHUP`. A node then stops gracefully, and ends by that signal.
 //!
 //! These tests start their nodes in a [`Terminal`], which also undoes a `nohup` around the tests.
 
 use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;
-use crate::common::{Terminal, assert_has, shell_quote, signal, wait_for_text};
+use crate::common::{Terminal, assert_has, assert_like, shell_quote, signal, wait_for_text};
 
-/// What a shell reports for a process that `SIGHUP` has killed.
-const KILLED_BY_SIGHUP: &str = "exit code 129";
+/// What a shell reports for a process that `SIGHUP` has ended.
+const ENDED_BY_SIGHUP: &str = "exit code 129";
 
 /// A node accepts `INCR` only while it knows no other member.
 #[test]
@@ -39,11 +38,11 @@ fn repeated_sighups_do_not_cut_the_stop_short() {
 
     terminal.type_line("");
 
-    assert_has(terminal.finish(), "exit code 0");
+    assert_like(terminal.finish(), format!("…stopped by a signal…{ENDED_BY_SIGHUP}…"));
 }
 
 #[test]
-fn sighup_still_kills_a_node_that_would_stay_a_member() {
+fn every_kind_of_node_stops_gracefully_and_then_ends_by_sighup() {
     let Some(machine) = ScriptMachine::create() else { return };
     let directories = TempDir::new().unwrap();
     let path = shell_quote(directories.path().display());
@@ -52,6 +51,7 @@ fn sighup_still_kills_a_node_that_would_stay_a_member() {
         "8080".to_string(),
         "8081 --peer localhost:8080".to_string(),
         "8081 --nodes 2 --only 8081".to_string(),
+        "8081 --nodes 2".to_string(),
         format!("8081 --data-dir {path}/eventual"),
         format!("8081 --data-dir {path}/raft --raft"),
     ] {
@@ -62,7 +62,7 @@ fn sighup_still_kills_a_node_that_would_stay_a_member() {
 
         terminal.type_line("");
 
-        assert_has(terminal.finish(), KILLED_BY_SIGHUP);
+        assert_like(terminal.finish(), format!("…stopped by a signal…{ENDED_BY_SIGHUP}…"));
     }
 }
 

@@ -218,7 +218,7 @@ fn a_signal_to_every_process_of_a_local_cluster_is_one_request() {
 /// The first process of a container has PID 1. Once such a server runs, it ignores all but the stop
 /// signals, so that a stray one cannot rob it of its graceful stop.
 #[test]
-fn a_server_that_is_pid_1_survives_sighup_and_stops_on_sigterm() {
+fn a_server_that_is_pid_1_survives_other_signals_and_stops_on_sigterm() {
     require!(have_pid_namespace());
 
     let mut command = command_from(AS_PID_1);
@@ -229,7 +229,7 @@ fn a_server_that_is_pid_1_survives_sighup_and_stops_on_sigterm() {
     // Outside its namespace, the server has an ordinary process id.
     let children_path = format!("/proc/{0}/task/{0}/children", unshare.pid());
     let server_pid = fs::read_to_string(children_path).unwrap().trim().parse().unwrap();
-    for name in ["HUP", "QUIT", "USR1"] {
+    for name in ["QUIT", "USR1"] {
         signal(server_pid, name);
         unshare.connect().check("PING -> +PONG");
     }

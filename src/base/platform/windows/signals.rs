@@ -52,8 +52,13 @@ extern "system" fn handle_console_event(event: u32) -> Bool {
     TRUE
 }
 
-/// Does nothing, so closing the console window still ends the process at once.
-pub fn stop_on_hang_up() {}
+/// Returns `false`, because Windows has no `SIGHUP`.
+pub fn is_stopped_by_hang_up() -> bool {
+    false
+}
+
+/// Does nothing, because Windows has no `SIGHUP`.
+pub fn end_if_stopped_by_hang_up() {}
 
 /// Does nothing, because Windows has no file size limit that would kill the process.
 pub fn ignore_sigxfsz() {}

@@ -102,6 +102,9 @@ fn a_copy_rejoins_with_its_own_writes_although_its_original_is_the_only_other_no
         let mut copy = original.copy().start();
         ledger.write_batch(&copy, "unsent");
         copy.stop();
+        original.restart();
+        ledger.write_batch(&original, "second");
+        ledger.write_batch(&original, "third");
 
         original.seeds = vec![copy.address()];
         copy.seeds = vec![original.address()];
