@@ -9,6 +9,7 @@ pub mod logging;
 pub mod memory;
 pub mod server;
 mod server_name;
+pub mod variables;
 
 use std::env;
 

@@ -2,13 +2,12 @@
 //!
 //! A user starts a server on 127.0.0.1 and connects to `localhost`, which many machines resolve to
 //! the IPv6 address ::1. So a server on 127.0.0.1 also listens on the same port of ::1, its
-//! *companion address*.
+//! *companion address*. If another program has the port there, the server does not start, because
+//! some of its clients would read and write that program's data.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
-
-use log::warn;
 
 use crate::base::addresses::socket_address;
 use crate::base::error::{Error, Result};
@@ -24,10 +23,47 @@ const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// connection.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Listens on the configured address. The error tells the operator what to try instead.
-pub fn listen(configuration: &Configuration) -> Result<TcpListener> {
+/// How many ports the system may choose for port 0, until one is free on ::1 too.
+const CHOSEN_PORTS_MAX: usize = 5;
+
+/// Listens on the configured address, which is the first of the listeners, and on its companion.
+/// The error tells the operator what to try instead.
+pub fn listen(configuration: &Configuration) -> Result<Vec<TcpListener>> {
     let address = socket_address(configuration.bind, configuration.port);
-    bind_with_retry(address).map_err(|error| bind_error(address, error))
+
+    let mut result = listen_with_companion(address);
+    for _ in 1..CHOSEN_PORTS_MAX {
+        if address.port() == 0 && result.is_err() {
+            result = listen_with_companion(address);
+        }
+    }
+    result
+}
+
+fn listen_with_companion(address: SocketAddr) -> Result<Vec<TcpListener>> {
+    let primary = bind_with_retry(address).map_err(|error| bind_error(address, error))?;
+    let address = primary.local_addr()?;
+    let mut listeners = vec![primary];
+
+    // A server on 0.0.0.0 has no companion, but `localhost` is meant to lead to it too.
+    let has_companion = ipv6_companion_address(address).is_some();
+    if !has_companion && address.ip() != Ipv4Addr::UNSPECIFIED {
+        return Ok(listeners);
+    }
+
+    let port = address.port();
+    match bind_with_retry(SocketAddr::from((Ipv6Addr::LOCALHOST, port))) {
+        Ok(companion) if has_companion => listeners.push(companion),
+        Err(error) if is_port_in_use(&error) => {
+            return Err(Error::Fatal(format!(
+                "port {port} is in use on ::1, where clients of `localhost` may connect; choose \
+                 another, or stop the program that uses it"
+            )));
+        }
+        // Any other error means that the machine has no IPv6.
+        Ok(_) | Err(_) => {}
+    }
+    Ok(listeners)
 }
 
 /// The companion of `address`. Only 127.0.0.1 has one.
@@ -36,25 +72,6 @@ pub(super) fn ipv6_companion_address(address: SocketAddr) -> Option<SocketAddr> 
         return None;
     }
     Some(SocketAddr::from((Ipv6Addr::LOCALHOST, address.port())))
-}
-
-/// Listens on the companion of `address`, if possible. The server also works without it.
-pub(super) fn listen_on_ipv6_companion(address: SocketAddr) -> Option<TcpListener> {
-    let companion = ipv6_companion_address(address)?;
-
-    match bind_with_retry(companion) {
-        Ok(listener) => Some(listener),
-        Err(error) if is_port_in_use(&error) => {
-            let port = address.port();
-            warn!(
-                "another program is listening on [::1]:{port}, so clients that connect to \
-                 `localhost` may reach it instead of this server; use 127.0.0.1"
-            );
-            None
-        }
-        // The machine may not have IPv6.
-        Err(_) => None,
-    }
 }
 
 /// Connects to our own listener at `address`, so that its accept loop notices a stop. That loop

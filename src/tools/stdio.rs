@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::base::error::Result;
+use crate::base::platform::TERMINAL_LINE_BYTES_MAX;
 use crate::client::failure::escape_control_chars;
 
 /// The first pause is short, so that a busy pipe stays fast. Each further one is twice as long.
@@ -21,6 +22,9 @@ const PAUSE_MIN: Duration = Duration::from_micros(100);
 
 /// The longest pause, so that an idle pipe costs little processor time and adds little delay.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Why a line for which [`may_be_cut_by_terminal`] holds is refused.
+pub const CUT_LINE_ERROR: &str = "the terminal may have cut this long line, so it was not sent";
 
 /// A stream whose operations never fail with [`ErrorKind::WouldBlock`].
 #[derive(Debug)]
@@ -54,6 +58,15 @@ pub fn print(text: &str) -> Result<()> {
 /// closed, this does nothing where `eprintln!` would panic.
 pub fn print_stderr(text: &str) {
     let _ = writeln!(stderr(), "{}", escape_control_chars(text));
+}
+
+/// Returns whether a terminal that was not in raw mode may have dropped a part of `line`.
+///
+/// Such a terminal drops what exceeds its limit, and leaves no sign of that. If the user then
+/// presses Backspace, the line is shorter than the limit, and still lacks its end. So a line of
+/// half the limit is already in doubt.
+pub fn may_be_cut_by_terminal(line: &[u8]) -> bool {
+    line.len() > TERMINAL_LINE_BYTES_MAX / 2
 }
 
 impl<S: Read> Read for Blocking<S> {

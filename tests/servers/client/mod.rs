@@ -15,10 +15,12 @@
 //!
 //! - The output and the exit codes are those that people and scripts rely on: `shell.rs`.
 //! - Options and environment variables choose the server, the database and more: `options.rs`.
-//! - A piped script reports every failure, and sends no command whose meaning a failure has
-//!   changed. A bulk load takes few round trips: `piped_input.rs`.
+//! - A piped script reports every failure, and changes no key after one. A bulk load takes few
+//!   round trips: `piped_input.rs`.
+//! - A variable or a misplaced option sends no command to the wrong place: `wrong_targets.rs`.
 //! - A slow pipe is waited for, even if it is non-blocking: `non_blocking_pipes.rs`.
 //! - The prompt sends exactly the line that was edited or pasted: `prompt.rs`.
+//! - A line that the terminal has cut is never stored: `cut_lines.rs`.
 //! - At the prompt, `PEERS` says who leads: `leader.rs`.
 //! - A client that ends or is stopped leaves the terminal as it found it: `job_control.rs`.
 //! - `run_server.sh` and `run_client.sh` build the binary if necessary, and work from anywhere:
@@ -28,6 +30,7 @@
 //! `clients.rs`, `mocks.rs` and `prompt_fixture.rs` have the helpers that these files share.
 
 mod clients;
+mod cut_lines;
 mod failover;
 mod job_control;
 mod leader;
@@ -46,3 +49,4 @@ mod run_scripts;
 mod shell;
 mod spreading;
 mod timeouts;
+mod wrong_targets;

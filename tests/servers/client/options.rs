@@ -62,15 +62,6 @@ fn only_a_bare_h_prints_the_help() {
 }
 
 #[test]
-fn arguments_after_the_command_are_not_options() {
-    let (server, mut connection) = start_and_connect(&[]);
-
-    run_with_input(&server, "MSET -h --raw -- -p", "").expect(0, "OK\n", "");
-
-    connection.check("MGET -h -- -> ['--raw', '-p']");
-}
-
-#[test]
 fn a_database_applies_to_a_command_and_to_a_script() {
     let (server, mut connection) = start_and_connect(&[]);
 
@@ -119,9 +110,10 @@ fn a_server_that_refuses_to_select_the_database_for_now_is_skipped() {
 fn a_database_is_selected_once_the_input_has_given_the_password() {
     let server = Server::with_password("secret", &[]);
 
-    let script = "PUT early 1\nAUTH wrong\nAUTH secret\nPUT late 1\n";
-    let errors = "Error: Authentication required.…line 1 (PUT) failed\n…line 2 (AUTH) failed\n";
-    run_with_input(&server, "-n 3", script).expect(1, "Response: OK\nResponse: OK\n", errors);
+    run_with_input(&server, "-n 3", "PUT early 1\n").expect(1, "", "Error: Authentication req…");
+
+    let script = "AUTH secret\nPUT late 1\n";
+    run_with_input(&server, "-n 3", script).expect(0, "Response: OK\nResponse: OK\n", "");
 
     server.connect().check("AUTH secret; DBSIZE; SELECT 3; KEYS * -> +OK; :0; +OK; ['late']");
 }

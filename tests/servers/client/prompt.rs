@@ -84,6 +84,7 @@ fn the_prompt_completes_hints_and_helps() {
     // A typo and an unsupported command of Redis each get their own advice.
     terminal.type_keys("GTE k\r");
     terminal.wait_for("Unknown command: GTE\nDid you mean GET?");
+    terminal.wait_for("> ");
     terminal.type_keys("LPUSH jobs 1\r");
     terminal.wait_for("There are no lists.");
 
@@ -105,6 +106,19 @@ fn the_history_outlives_the_session_and_has_no_passwords() {
 
     fixture.run_session(&format!("{UP}\r"));
     assert_eq!(fixture.read_value("visits"), "2");
+}
+
+/// `touch`, or a copy that drops permissions, leaves a file that others can read.
+#[test]
+fn an_existing_history_file_becomes_private() {
+    let fixture = PromptFixture::new();
+    fs::write(fixture.history_file(), "SET session secret\n").unwrap();
+    fs::set_permissions(fixture.history_file(), fs::Permissions::from_mode(0o664)).unwrap();
+
+    fixture.run_session("");
+
+    let mode = fs::metadata(fixture.history_file()).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
 }
 
 #[test]
@@ -163,7 +177,7 @@ fn pasted_lines_are_guarded_like_a_script_and_typed_ones_are_not() {
     let mut connection = fixture.server.connect();
 
     // The lines are pasted with markers, without markers, and into a dumb terminal.
-    let lines = "SELECT 16\rFLUSHDB\r";
+    let lines = "INCR order\rFLUSHDB\r";
     for (mut terminal, paste) in [
         (fixture.open(), format!("{PASTE_START}{lines}{PASTE_END}")),
         (fixture.open(), lines.to_string()),
@@ -171,7 +185,8 @@ fn pasted_lines_are_guarded_like_a_script_and_typed_ones_are_not() {
     ] {
         connection.set("order", "paid");
         terminal.type_keys(&paste);
-        terminal.wait_for("FLUSHDB was not sent, because the SELECT before it failed\n");
+        terminal.wait_for("not sent, because a line that was entered with it has failed\n");
+        terminal.wait_for("Skipped 1 write. Resume at the first line that failed");
         connection.expect_value("order", "paid");
 
         // The user has now seen the error, so the next command is sent.
@@ -215,13 +230,13 @@ fn a_line_that_replaces_the_rest_of_a_paste_is_not_held_back() {
     // cancelled line, which also begins with `> `, so the empty prompt is the one after `^C`.
     for (erase, empty_prompt) in [(CTRL_C, "^C\n> "), (CTRL_U, "> ")] {
         let mut terminal = fixture.open();
-        terminal.type_keys(&format!("{PASTE_START}SELECT 16\rFLUSHDB{PASTE_END}"));
+        terminal.type_keys(&format!("{PASTE_START}GET\rFLUSHDB{PASTE_END}"));
         terminal.wait_for("FLUSHDB");
 
         terminal.type_keys(erase);
         terminal.wait_for(empty_prompt);
-        terminal.type_keys("PING\r");
-        terminal.wait_for("Response: PONG");
+        terminal.type_keys("DEL k\r");
+        terminal.wait_for("Response: 0");
     }
 }
 

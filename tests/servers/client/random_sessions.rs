@@ -297,7 +297,16 @@ impl<'a> TestSession<'a> {
     /// Compares the client's state, which its `Debug` form shows, with the server's.
     fn compare_states(&mut self, step_result: &Result<Response>) {
         let believed = format!("{:?}", self.client);
-        let reply = self.client.command(["GET", "database"]);
+        let mut reply = self.client.command(["GET", "database"]);
+
+        // After a refused `SELECT`, this server uses no key until a `SELECT` succeeds.
+        if reply.as_ref().is_err_and(|error| error.to_string().contains("SELECT was refused")) {
+            if self.transaction.as_ref().is_some_and(|transaction| transaction.has_sent_multi) {
+                return;
+            }
+            self.client.command(["SELECT", &self.settings.database.to_string()]).unwrap();
+            reply = self.client.command(["GET", "database"]);
+        }
 
         let is_lost = self.transaction.as_ref().is_some_and(|transaction| transaction.is_lost);
         assert_eq!(reply.is_err(), is_lost, "{reply:?} after {}", self.history);

@@ -141,14 +141,14 @@ fn a_restore_outlasts_an_election() {
 
 /// Such a client returns a refusal at once, so it has not waited for an election.
 #[test]
-fn a_restore_with_a_single_address_goes_on_after_a_refused_batch() {
+fn a_bulk_load_with_a_single_address_reports_a_refused_batch_and_skips_the_next() {
     let server = Server::start(&[]);
     let proxy = RefusingProxy::start(&server, "SET early", NO_LEADER);
     let requests = encode_pipeline("SET early 1; ECHO between; SET late 1");
 
     let output = run(&mut kvstore(format!("client {}", proxy.address)), requests);
 
-    output.expect(1, "…", "keys written: 1 …1 key, 'early': no leader…");
+    output.expect(1, "…", "…keys written: 0 …1 key, 'early': no leader…skipped 1 write…");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::clients::{client_command, pipe};
 use super::mocks::start_mock_that_always_replies;
 use crate::common::{
-    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client, skip,
+    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client,
 };
 
 /// What a terminal shows during a session. The text after each `> ` is typed by the test.
@@ -64,24 +64,6 @@ fn the_prompt_matches_the_original_client() {
     }
 
     assert_eq!(terminal.finish(), SESSION.replace("PORT", &server.port.to_string()));
-}
-
-/// The terminal silently drops the end of a long line, so the client would store half a value.
-#[test]
-fn a_line_truncated_by_the_terminal_is_not_executed() {
-    if !cfg!(target_os = "linux") {
-        skip("only Linux's terminal passes on the start of a line that is too long");
-        return;
-    }
-
-    let server = Server::start(&[]);
-    let mut terminal = Terminal::start_kvstore(&format!("client localhost {}", server.port));
-
-    terminal.enter(&format!("PUT token {}", "x".repeat(6_000)));
-    terminal.wait_for("a terminal accepts at most 4095 bytes");
-
-    terminal.enter("GET token");
-    terminal.wait_for("Value: NOT_FOUND");
 }
 
 #[test]
@@ -212,7 +194,7 @@ fn one_command_prints_the_bare_result() {
     let server = Server::start(&[]);
 
     for (command, code, stdout, stderr) in [
-        ("PUT k --also two words", 0, "OK\n", ""),
+        ("-- PUT k --also two words", 0, "OK\n", ""),
         ("GET k", 0, "--also two words\n", ""),
         ("get miss", 1, "", "NOT_FOUND\n"),
         ("DELETE miss", 0, "OK\n", ""),

@@ -104,7 +104,8 @@ fn config_set_accepts_the_current_size_in_any_unit() {
         "CONFIG SET maxmemory 50331648                      -> +OK
          CONFIG SET maxmemory 48mb                          -> +OK
          CONFIG SET MAXMEMORY 49152KiB                      -> +OK
-         CONFIG SET maxmemory 48M proto-max-bulk-len 64mb   -> +OK
+         CONFIG SET maxmemory 48MB proto-max-bulk-len 64mb  -> +OK
+         CONFIG SET maxmemory 48m                           -> -ERR CONFIG SET failed…
          CONFIG SET maxmemory 48                            -> -ERR CONFIG SET failed…
          CONFIG SET maxmemory 48gb                          -> -ERR CONFIG SET failed…
          CONFIG SET maxmemory plenty                        -> -ERR CONFIG SET failed…
@@ -116,6 +117,28 @@ fn config_set_accepts_the_current_size_in_any_unit() {
         "CONFIG SET timeout 1024   -> +OK
          CONFIG SET timeout 1k     -> -ERR CONFIG SET failed…
          CONFIG SET appendonly yes -> -ERR CONFIG SET failed…",
+    );
+}
+
+#[test]
+fn config_set_reads_short_units_and_words_as_redis_does() {
+    let (_server, mut connection) = start_and_connect(&["--max-memory=2000000000"]);
+
+    connection.check(
+        "CONFIG SET maxmemory 2g maxmemory 2000M maxmemory 2000000k -> +OK
+         CONFIG SET appendonly NO maxmemory-policy NoEviction       -> +OK
+         CONFIG SET maxmemory 2gb                                   -> -ERR CONFIG SET failed…
+         CONFIG SET maxmemory 99999999999999999g                    -> -ERR CONFIG SET failed…",
+    );
+}
+
+#[test]
+fn shutdown_save_is_refused_if_there_is_nowhere_to_save() {
+    let (_server, mut connection) = start_and_connect(&[]);
+
+    connection.check(
+        "SHUTDOWN save -> -ERR this node has no --data-dir…
+         SET k v       -> +OK",
     );
 }
 

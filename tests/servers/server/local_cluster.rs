@@ -176,7 +176,7 @@ fn a_node_ignores_a_started_by_variable_of_another_program() {
     let port = free_ports(2);
     let start = |only: u16| {
         let mut command = kvstore(format!("server {port} --nodes 2 --only {only}"));
-        command.env("STARTED_BY", "deploy-script");
+        command.env("STARTED_BY", "4194304");
         Server::spawn(command).expect("the node starts")
     };
 

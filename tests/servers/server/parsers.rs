@@ -241,7 +241,7 @@ impl RequestReader {
         let Some(len) = self.line_parser.find_line(&self.unread, limits)? else { return Ok(None) };
 
         let line = line::strip_line_ending(&self.unread[..len]);
-        self.descriptions.push(describe(self.line_parser.parse(line)));
+        self.descriptions.push(describe(self.line_parser.parse(line, limits)));
         Ok(Some(len))
     }
 }

@@ -34,6 +34,22 @@ fn a_server_listens_on_both_loopback_addresses() {
     RawConnection { stream }.assert_reply("PUT k v\nGET k\n", "OK\nv\n");
 }
 
+/// Clients that resolve `localhost` to ::1 would read and write the data of the other program.
+#[test]
+fn a_port_that_is_in_use_on_the_ipv6_loopback_address_is_taken() {
+    let port = free_port();
+    let Ok(_other_program) = TcpListener::bind(("::1", port)) else {
+        return skip("this machine has no ::1");
+    };
+
+    // Without the refusal, this directory would end the server with another error.
+    for options in ["--data-dir /dev/null/none", "--check --bind 0.0.0.0 --insecure"] {
+        let output = run_kvstore(format!("server {port} {options}"));
+
+        output.expect(1, "…", &format!("…port {port} is in use on ::1…"));
+    }
+}
+
 /// After `kill -9` and an immediate restart, the old process may still hold the port for a moment.
 #[test]
 fn startup_waits_for_an_exiting_process_to_release_the_port() {

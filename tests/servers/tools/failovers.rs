@@ -222,11 +222,11 @@ fn a_restore_may_leave_a_server_that_has_accepted_no_write() {
     input.write_all(&encode_pipeline("SET refused v EX 0; ECHO sent")).unwrap();
     assert_eq!(replies.next().unwrap(), "Response: sent");
     balancer.disconnect();
-    input.write_all(&encode_pipeline("SET accepted v")).unwrap();
+    input.write_all(&encode_pipeline("ECHO moved")).unwrap();
     drop(input);
 
     let output = Output::wait_for(client);
-    output.expect(1, "", "…keys written: 1 …not written: 1 key, 'refused'…");
+    output.expect(1, "", "…keys written: 0 …not written: 1 key, 'refused'…");
     assert_lacks_message(output.stderr, "src/tools", "may have lost");
 }
 

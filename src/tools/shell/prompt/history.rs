@@ -96,6 +96,9 @@ impl HistoryFile {
     }
 
     pub(super) fn load(&self) -> io::Result<LineHistory> {
+        // The file may already have values. If this fails, `append` adds no more.
+        let _ = platform::make_private(&File::open(&self.path)?);
+
         let mut history = LineHistory::default();
         for line in read_last_lines(&self.path, FILE_BYTES_MAX)?.split(|&byte| byte == b'\n') {
             history.add(line);
@@ -112,9 +115,11 @@ impl HistoryFile {
             return Ok(());
         }
 
-        // A single write, so that the lines of two clients cannot be mixed.
         let mut file =
             platform::private_file_options().create(true).append(true).open(&self.path)?;
+        platform::make_private(&file)?;
+
+        // A single write, so that the lines of two clients cannot be mixed.
         file.write_all(&[line, b"\n"].concat())?;
 
         // Rewriting the file in place keeps its permissions, and a symbolic link to it.

@@ -133,9 +133,9 @@ fn the_demo_joins_a_cluster_that_its_command_line_names() {
 /// The demo hides the output of its nodes, so the supervisor has to warn. Port 0 then ends it.
 #[test]
 fn the_demo_warns_of_an_unknown_variable() {
-    let output = run(kvstore("server 0 --demo").env("KVSTORE_DATADIR", "data"), "");
+    let output = run(kvstore("server 0 --demo").env("KVSTORE_TYPO", "data"), "");
 
-    output.expect(2, "", "…unknown environment variable KVSTORE_DATADIR…cannot be 0\n");
+    output.expect(2, "", "…unknown environment variable KVSTORE_TYPO…cannot be 0\n");
 }
 
 /// The supervisor always sets `KVSTORE_PORT` for its nodes, so listing it would mislead the user.
