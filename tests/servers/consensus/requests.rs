@@ -62,7 +62,7 @@ fn a_follower_accepts_the_largest_value_within_a_pipeline_in_ci() {
 }
 
 #[test]
-fn each_wait_counts_the_copies_of_the_connections_latest_write() {
+fn each_wait_counts_the_copies_of_the_latest_write_on_any_connection() {
     let mut cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     let mut connection = cluster[cluster.leader()].connect();
     connection.check("SET k 1; WAIT 2 0 -> +OK; :2");
@@ -71,6 +71,11 @@ fn each_wait_counts_the_copies_of_the_connections_latest_write() {
     cluster[follower].kill();
 
     connection.check("SET k 2; WAIT 1 0; WAIT 2 100 -> +OK; :1; :1");
+    for node in 0..3 {
+        if node != follower {
+            cluster[node].connect().check("WAIT 2 100 -> :1");
+        }
+    }
 }
 
 /// A follower has to ask the leader how far the others have come. Here that takes longer than the

@@ -8,8 +8,8 @@
 use std::time::Instant;
 
 use crate::common::{
-    FAULT_INJECTION, NIL, Node, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_ok, client,
-    get, peer_row, put_keys, query, replicate, replication_field, replication_number, signal,
+    FAULT_INJECTION, Node, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_ok, client, get,
+    peer_row, put_keys, query, replicate, replication_field, replication_number, signal,
     start_in_memory, start_linked, under_load, wait_for_peer_state, wait_for_reply, wait_for_text,
     wait_for_value, wait_until, wait_until_not_ready, wait_until_ready,
 };
@@ -74,12 +74,14 @@ fn a_forgotten_node_neither_receives_nor_accepts_writes() {
     a.connect()
         .check(&format!("PEER FORGET {address_of_b}; SET later v; WAIT 1 300 -> +OK; +OK; :0"));
 
-    // B refuses writes, but still serves the data that it has.
+    // B refuses writes. Its data only gets older, so it serves only a client that asks for that.
     for command in ["PUT other w", "DELETE other", "FLUSHALL"] {
         wait_for_text(REMOVED, || query(&b, command));
     }
-    assert_eq!(query(&b, "GET k"), "v");
-    assert_eq!(query(&b, "GET later"), NIL);
+    for command in ["GET k", "MGET k later", "EXISTS k", "TTL k", "DBSIZE", "KEYS *"] {
+        assert_has(query(&b, command), REMOVED);
+    }
+    b.connect().check("READONLY; EXISTS k; EXISTS later -> +OK; :1; :0");
 
     // Both nodes tell the operator.
     let advice = wait_until_not_ready(&b, REMOVED);
@@ -92,7 +94,7 @@ fn a_forgotten_node_neither_receives_nor_accepts_writes() {
     let c = Node::memory().peer(b.port).start();
     wait_for_peer_state(&c, b.port, "connecting");
     c.wait_for_log("was removed with PEER FORGET, and takes no peers");
-    assert_eq!(get(&c, "k"), None);
+    assert_has(query(&c, "GET k"), "no answer yet");
 }
 
 /// Clients are writing to C when A removes it. Replication is asynchronous, so C has acknowledged
@@ -173,7 +175,6 @@ fn a_forgotten_node_does_not_resurrect_deleted_keys() {
 #[test]
 fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
     let [a, mut b] = start_linked([Node::memory(), Node::disk()]);
-    // A node that is removed during its bootstrap never ends it, and needs `export --stale`.
     wait_until_ready(&b);
     assert_ok(&b, "PUT k v");
     forget(&a, &b);
@@ -183,7 +184,7 @@ fn the_data_of_a_forgotten_node_can_be_saved_after_its_restart() {
     b.restart();
     b.wait_for_log("is connected; syncing");
 
-    wait_for_reply(&b, "DBSIZE", 1);
+    b.connect().check("READONLY; DBSIZE -> +OK; :1");
 }
 
 /// The manual tells an operator to look for this in `PEERS` before stopping a removed node.

@@ -13,8 +13,9 @@
 //! - Nodes find each other through a seed, and separate clusters stay separate: `membership.rs`.
 //! - A node reports ready only when it has the cluster's data: `readiness.rs`.
 //! - While it waits for a peer's data, a node does not report a key as missing: `catching_up.rs`.
+//! - An in-memory node stays a member until there is evidence of its end: `departures.rs`.
 //! - A removed node hands off its last writes, and cannot rejoin: `forgetting.rs`.
-//! - A seed that was removed, or that came late, is remembered across a restart: `seeds.rs`.
+//! - A seed that was removed, or has not answered, is remembered across a restart: `seeds.rs`.
 //! - A node that is out of place names a remedy, and the remedy works: `remedies.rs`.
 //! - A copy of a data directory cannot pass for the original node: `copies.rs`.
 //!
@@ -35,6 +36,7 @@ mod catching_up;
 mod clocks;
 mod convergence;
 mod copies;
+mod departures;
 pub mod fake_peer;
 mod faulty_peers;
 mod forgetting;

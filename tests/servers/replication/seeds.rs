@@ -41,10 +41,22 @@ fn forgetting_a_seed_that_never_answered_leaves_the_other_seeds_alone() {
     wait_for_reply(&a, "INCR visits", 1);
 }
 
-/// B gives up on its seed A, and serves. It restarts once before A returns, and once more while A
-/// is down again in the middle of the copy.
+/// The key on A's disk is no copy of the cluster's data.
 #[test]
-#[ignore = "waits for the seed's timeout and for a slow path"]
+fn a_restart_with_a_clients_write_does_not_end_the_wait_for_a_seed() {
+    let mut a = Node::disk().peer(free_port()).start();
+    assert_ok(&a, "SET own v");
+
+    a.restart();
+
+    assert_eq!(query(&a, "GET own"), "v");
+    assert_has(query(&a, "GET other"), "no answer yet from");
+}
+
+/// B accepts a write while its seed A is down. It restarts once before A returns, and once more
+/// while A is down again in the middle of the copy.
+#[test]
+#[ignore = "waits for a warning and for a slow path"]
 fn a_node_is_not_ready_during_the_copy_from_a_late_seed_in_ci() {
     const KEYS: usize = 8_000;
     const BYTES_PER_SECOND_TO_B: u64 = 1_000_000;
@@ -55,15 +67,10 @@ fn a_node_is_not_ready_during_the_copy_from_a_late_seed_in_ci() {
 
     let (b, _) = Node::disk().peer(a.port).behind_slow_proxy(BYTES_PER_SECOND_TO_B);
     let mut b = b.start();
-    b.wait_for_log("assumes that the cluster is new");
-    wait_until_ready(&b);
+    b.wait_for_log(&format!("no answer yet from {}", a.address()));
     assert_ok(&b, "SET own 1");
-    wait_until("B has saved its decision", || {
-        let file = std::fs::read_to_string(b.directory().join("seeds"));
-        file.is_ok_and(|text| text.contains("unanswered"))
-    });
     b.restart();
-    wait_until_ready(&b);
+    assert_has(readiness(&b), "503 ");
 
     a.restart();
     wait_until("B has some of A's keys", || own_keys(&b) > 1);
@@ -71,7 +78,7 @@ fn a_node_is_not_ready_during_the_copy_from_a_late_seed_in_ci() {
     assert_has(readiness(&b), "503 ");
     b.restart();
     assert_has(readiness(&b), "503 ");
-    assert_has(query(&b, "GET nothing"), "still catching up");
+    assert_has(query(&b, "GET nothing"), "no answer yet from");
 
     a.restart();
     wait_until_ready(&b);

@@ -85,7 +85,9 @@ fn a_node_with_members_keeps_tombstones_before_it_has_links() {
 fn tombstones_are_collected_even_if_a_seed_never_starts() {
     const DELETED_KEYS: u64 = 4;
 
-    let a = Node::memory().peer(free_port()).with(&["--tombstone-grace=1"]).start();
+    let b = Node::memory().start();
+    let a = Node::memory().peer(free_port()).peer(b.port).with(&["--tombstone-grace=1"]).start();
+    wait_until_ready(&a);
 
     // A delete leaves a tombstone even if A has no value. On a busy machine, the grace period may
     // end before the test counts the tombstones, so include those that were dropped.

@@ -254,11 +254,11 @@ fn a_forwarded_write_without_a_response_has_an_unknown_outcome_in_ci() {
 }
 
 #[test]
-fn wait_counts_the_peers_that_acknowledged_this_connections_writes() {
+fn wait_counts_the_peers_that_acknowledged_the_writes() {
     let [first, mut second, third] = start_in_memory(&[]);
     let mut connection = first.connect();
 
-    // The connection has not written yet, so every live peer counts.
+    // Nothing has been written yet, so every live peer counts.
     connection.assert_reply("WAIT 2 1000\n", "2\n");
 
     connection.assert_reply("PUT k v\nWAIT 2 5000\n", "OK\n2\n");
@@ -307,6 +307,10 @@ fn check_wait_with_offline_peer(peer: Node, expected_count: usize) {
 
     early_writer.assert_reply("WAIT 1 50\n", format!("{expected_count}\n"));
     late_writer.assert_reply("PUT later v\nWAIT 1 50\n", "OK\n0\n");
+
+    // A pool may send the `WAIT` on another connection, whether or not that has been used.
+    early_writer.assert_reply("WAIT 1 50\n", "0\n");
+    node.connect().assert_reply("WAIT 1 50\n", "0\n");
 
     // After a restart, the peer counts once it has the write.
     peer.restart();

@@ -261,7 +261,7 @@ fn start_with_writes_that_no_peer_has() -> (Server, Node) {
     (node.take(), peer)
 }
 
-/// Writes a key, and waits until one peer has it. `WAIT` covers only its own connection's writes.
+/// Writes a key, and waits until one peer has it.
 fn write_to_one_peer(node: &Server) {
     node.connect().check("SET replicated value; WAIT 1 0 -> +OK; :1");
 }

@@ -16,9 +16,9 @@ use tempfile::TempDir;
 
 use crate::common::disk::{self, directory_contents, run_check};
 use crate::common::{
-    RawConnection, Server, Tmpfs, WAIT_TIMEOUT, assert_like, command_from, encode_pipeline,
-    free_port, http, kvstore, peer_row, run, run_client, run_kvstore, skip, start_in_process,
-    wait_for_peer_state, wait_until_ready,
+    self, RawConnection, Server, Tmpfs, WAIT_TIMEOUT, assert_like, assert_ok, command_from,
+    encode_pipeline, free_port, http, kvstore, peer_row, run, run_client, run_kvstore, skip,
+    start_in_process, wait_for_peer_state, wait_until_ready,
 };
 
 /// `localhost` may resolve to the IPv4 address, the IPv6 address, or both.
@@ -106,8 +106,8 @@ fn while_loading_probes_are_answered_and_clients_are_told_why_they_are_refused()
     http::check(port, "GET /readyz -> 200");
 }
 
-/// A refusal would make the peer unready, so the node closes the connection instead, and the peer
-/// dials again.
+/// A refusal would make the peer unready even if it has data, so the node closes the connection
+/// instead, and the peer dials again.
 #[test]
 fn a_peer_stays_ready_and_redials_until_the_data_is_loaded() {
     let loading = LoadingServer::start(None);
@@ -116,7 +116,11 @@ fn a_peer_stays_ready_and_redials_until_the_data_is_loaded() {
     let reply = RawConnection::connect(port).send_and_read_to_end(encode_pipeline("PEER HELLO 2"));
     assert_eq!(reply, "");
 
-    let peer = Server::start(&["--peer", &format!("localhost:{port}")]);
+    let mut peer = common::Node::disk().start();
+    wait_until_ready(&peer);
+    assert_ok(&peer, "SET k v");
+    peer.seeds = vec![format!("localhost:{port}")];
+    peer.restart();
     assert_like(peer_row(&peer, port).unwrap(), "…state=connecting…still loading its data…");
     wait_until_ready(&peer);
 

@@ -69,7 +69,7 @@ fn a_node_is_not_ready_while_all_its_connections_are_in_use() {
 
 /// Until then, the node cannot know whether its cluster has data that it lacks.
 #[test]
-fn a_node_is_not_ready_until_its_seeds_have_answered_or_failed() {
+fn a_node_is_not_ready_while_its_seed_is_silent() {
     // The seed accepts the connection and stays silent, and the node does not time out.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let seed_address = listener.local_addr().unwrap().to_string();
@@ -86,8 +86,8 @@ fn a_node_is_not_ready_until_its_seeds_have_answered_or_failed() {
 
     let mut monitor = RawConnection::connect(port);
     let reasons = "503 not ready: starting: waiting for the first response from each peer\n\
-                   not ready: starting: waiting for a peer with data to respond\n";
-    assert_eq!(http::request(&mut monitor, "GET /readyz").summary(), reasons);
+                   not ready: starting: no answer yet from 127.0.0.1:…";
+    assert_like(http::request(&mut monitor, "GET /readyz").summary(), reasons);
     http::check(port, "GET /livez -> 200");
 
     // A write is not refused meanwhile. It waits, and succeeds when the seed has failed.
@@ -98,6 +98,9 @@ fn a_node_is_not_ready_until_its_seeds_have_answered_or_failed() {
     let written = http::read_response(&mut writer, "PUT");
     assert_eq!(written.status, 204);
 
+    http::check(port, "GET /readyz -> 503");
+    let forget = format!("PEER FORGET {} -> +OK", listener.local_addr().unwrap());
+    RawConnection::connect(port).check(&forget);
     wait_until("the node is ready without its seed", || {
         http::request(&mut monitor, "GET /readyz").text() == "ready\n"
     });

@@ -17,7 +17,7 @@ use super::requests::{PUT_HEAD, read_client_counters, read_status};
 use crate::common::{
     FAULT_INJECTION, MIB, Node, PATIENT_REQUESTS, RaftCluster, Server, WAIT_TIMEOUT, assert_has,
     assert_like, assert_ok, free_port, http, put_keys, query, start_and_connect, start_in_process,
-    wait_for_peer_state, wait_until,
+    start_linked, wait_for_peer_state, wait_until, wait_until_ready,
 };
 
 /// The number of bytes at the start of a value that a preview includes.
@@ -90,7 +90,10 @@ fn a_value_is_cut_after_64_bytes_even_inside_a_character() {
 /// The version of a tombstone tells the page that a peer's value is the older copy.
 #[test]
 fn a_deleted_key_has_a_newer_tombstone_in_eventual_mode() {
-    let server = Server::start(&["--peer", &format!("localhost:{}", free_port())]);
+    // A member that is down keeps the tombstone from being dropped.
+    let [mut member, server] = start_linked([Node::disk(), Node::memory()]);
+    wait_until_ready(&server);
+    member.kill();
     write(&server, "SET k v");
     let value = fetch_record(&server, "k");
 
@@ -310,7 +313,7 @@ fn a_node_that_is_catching_up_shows_what_it_has_so_far() {
     let joiner = Node::memory().with(&[&advertise]).peer(source.port).start();
     wait_for_peer_state(&joiner, source.port, "live");
     assert_ok(&joiner, "SET own v");
-    assert_has(query(&joiner, "GET missing"), "still catching up");
+    assert_has(query(&joiner, "GET missing"), "catching up");
 
     let previews = fetch_previews(&joiner, "key=missing&key=own&prefix=");
 
