@@ -36,6 +36,23 @@ fn a_write_happens_only_if_its_condition_holds() {
     check_write(&server, "PUT", &["If-Match: \"1\"", "If-Match: \"0\"", "If-None-Match: *"], 204);
 }
 
+#[test]
+fn a_condition_that_cannot_be_read_never_counts_as_met() {
+    let server = Server::start(&[]);
+    let current = check_write(&server, "PUT", &[], 204);
+    let unquoted = current.trim_matches('"');
+
+    for method in ["PUT", "DELETE"] {
+        for tags in ["\"*\"", "'*'", "", "**", "true", unquoted, "\"0\", \"*\""] {
+            for (header, status) in [("If-None-Match", 400), ("If-Match", 412)] {
+                let request = format!("{method} /keys/k | {header}: {tags}");
+                assert_eq!(http::fetch(&server, &request).status, status, "{request}");
+            }
+        }
+    }
+    assert_eq!(check_write(&server, "GET", &[], 200), current);
+}
+
 /// A client can have a newer ETag from another node. It has still not seen this node's value.
 #[test]
 fn if_match_refuses_an_etag_that_is_newer_than_the_value() {

@@ -15,6 +15,11 @@ fn a_write_with_an_unknown_query_changes_nothing() {
          DELETE /keys/lock?stale                   -> 400
          PUT /keys/lock?prevExist=false yours      -> 400
          PUT /keys/lock?ttl=60&db=3 yours          -> 400
+         PUT /keys/lock?ttl=60&ttl=1 yours         -> 400
+         PUT /keys/lock? yours                     -> 400 …%3F…
+         PUT /keys/lock?& yours                    -> 400
+         DELETE /keys/lock?                        -> 400 …%3F…
+         DELETE /keys/lock?&                       -> 400
          GET /keys/lock                            -> 200 mine
 
          PUT /keys/faq%3Fpage=2 text               -> 204
@@ -36,6 +41,8 @@ fn a_query_is_checked_for_links_and_through_the_proxy() {
             "POST /links/{id}/cut?seconds=5             -> 400
              POST /links/{id}/heal?seconds=5            -> 400
              DELETE /nodes/{id}/keys/lock?prevValue=x   -> 400
+             DELETE /nodes/{id}/keys/lock?              -> 400
+             GET /nodes/{id}/keys/lock?db=3             -> 400
              GET /nodes/{id}/keys/lock                  -> 200 mine"
         ),
     );
@@ -50,4 +57,18 @@ fn reads_and_probes_ignore_an_unknown_query() {
     for path in ["/", "/keys/name", "/records/name", "/livez", "/readyz", "/metrics"] {
         assert_eq!(http::get(&server, &format!("{path}?cache=1")).status, 200, "{path}");
     }
+}
+
+#[test]
+fn no_read_answers_from_database_0_if_it_was_asked_for_another() {
+    let server = Server::start(&[]);
+    assert_ok(&server, "SET name zero");
+
+    for path in ["/keys/name", "/records/name", "/keys", "/previews"] {
+        for query in ["db=3", "database=3", "DB=3", "stale&db=3", "db=0&db=3", "db="] {
+            let target = format!("{path}?{query}");
+            assert_eq!(http::get(&server, &target).status, 400, "{target}");
+        }
+    }
+    http::check(server.port, "GET /keys/name?db=0 -> 200 zero");
 }
