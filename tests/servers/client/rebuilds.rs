@@ -50,6 +50,23 @@ fn an_edit_that_is_undone_by_moving_all_of_src_is_compiled() {
     check_undo(RESTORE_SRC);
 }
 
+/// On some systems, a rename changes no time of what it moves. Moving `target` to the older sources
+/// has the same effect on any system.
+#[test]
+fn an_older_src_is_compiled_even_if_none_of_its_times_is_new() {
+    let checkout = Checkout::build_edited();
+    checkout.run_shell("mkdir older; cp -Rp run_client.sh Cargo.* older; mv src.bak older/src");
+
+    // Make the last build newer than all of those times.
+    checkout.run_shell("touch src/main.rs");
+    wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
+    checkout.run_shell("mv target older");
+
+    let mut start = checkout.command();
+    start.current_dir(checkout.root.path().join("older"));
+    run(&mut start, "").expect(0, "original", "Compiling kvstore again…");
+}
+
 fn check_undo(undo: &str) {
     let checkout = Checkout::build_edited();
 
