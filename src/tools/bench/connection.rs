@@ -4,7 +4,7 @@
 //! that only counted replies. So every byte that arrives is compared with the expected reply.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -118,6 +118,17 @@ impl LoadConnection {
         Ok(true)
     }
 
+    /// Waits until the server has executed everything that it has received, and has hung up, or
+    /// until `deadline`. A write that was still on its way could otherwise outlive the clean-up.
+    pub(super) fn close(mut self, deadline: Instant) -> io::Result<()> {
+        self.stream.shutdown(Shutdown::Write)?;
+        self.stream.set_nonblocking(false)?;
+
+        // A timeout of zero is refused, so this fails once the deadline has passed.
+        self.stream.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())))?;
+        io::copy(&mut self.stream, &mut io::sink()).map(drop)
+    }
+
     /// Fails if the connection has been idle for too long. `symptom` goes into the error message.
     fn check_timeout(&self, symptom: &str) -> Result<()> {
         if self.last_activity_at.elapsed() < self.timeout {
@@ -145,7 +156,7 @@ impl LoadConnection {
         let quoted = escape_message(&line[..line.len().min(QUOTED_BYTES_MAX)]);
         Error::Fatal(format!(
             "{address} returned a value that the benchmark did not write: {quoted}; make sure that \
-             no other client writes to the keys that begin with key:"
+             no other client writes to the keys that begin with bench:"
         ))
     }
 }

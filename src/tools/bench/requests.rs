@@ -6,15 +6,21 @@
 
 use std::ops::Range;
 
+use crate::base::random::random_id;
 use crate::client::encode_request;
 use crate::config::options::BenchOptions;
 
 /// The number of decimal digits at the end of each key.
 const KEY_DIGITS: usize = 12;
 
-/// Returns the key with the given number, in the format that `redis-benchmark` uses too.
-pub(super) fn key_name(number: u64) -> String {
-    format!("key:{number:0KEY_DIGITS$}")
+/// Returns a prefix for the keys of one run. It is random, so that the server has no such keys.
+pub(super) fn choose_key_prefix() -> String {
+    format!("bench:{:08x}:", random_id() as u32)
+}
+
+/// Returns the key with the given number.
+pub(super) fn key_name(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:0KEY_DIGITS$}")
 }
 
 /// Returns the value that every key has.
@@ -42,8 +48,8 @@ pub(super) struct LoadRequests {
 }
 
 impl LoadRequests {
-    pub(super) fn new(options: &BenchOptions) -> Self {
-        let key = key_name(0);
+    pub(super) fn new(options: &BenchOptions, key_prefix: &str) -> Self {
+        let key = key_name(key_prefix, 0);
         let value = shared_value(options);
         let read_template = encode_request(&[b"GET", key.as_bytes()]);
         let write_template = encode_request(&[b"SET", key.as_bytes(), &value]);

@@ -47,7 +47,7 @@ fn a_bench_writes_its_keys_and_reports_what_it_measured() {
 
     // The round has taken at least its one second, and at most as long as the whole process.
     let mut connection = server.connect();
-    connection.check("AUTH secret; DBSIZE; STRLEN key:000000000499 -> +OK; :500; :64");
+    connection.check("AUTH secret; DBSIZE -> +OK; :0");
     let request_count = connection.info_number("total_commands_processed") as f64 - KEY_COUNT;
     let rate_min = (request_count - OTHER_COMMANDS_MAX) / seconds_max - ROUNDING_ERROR_MAX;
     assert!((rate_min..=request_count).contains(&total), "{request_count} requests: {table}");
@@ -101,10 +101,10 @@ fn a_bench_spreads_over_nodes_and_prints_json() {
     assert_eq!(rounds.len() as u64, ROUND_COUNT, "{report}");
     assert!(rounds[0].as_f64().unwrap() > 0.0, "{report}");
 
-    // One more connection has written the keys, and another one asks for this number.
+    // Further connections ping the node, write the keys, delete them, and ask for this number.
     for node in [first, second] {
         let connections = node.connect().info_number("total_connections_received");
-        assert_eq!(connections, ROUND_COUNT * CONNECTIONS_PER_NODE + 2);
+        assert_eq!(connections, ROUND_COUNT * CONNECTIONS_PER_NODE + 4);
     }
 }
 
@@ -212,6 +212,47 @@ fn a_bench_ends_with_the_reason_when_a_request_is_refused() {
     server.fill_memory();
 
     Output::wait_for(running).expect(1, "… SET …", "… refused a request: OOM …");
+    server.connect().check("KEYS bench:* -> []");
+}
+
+#[test]
+fn a_bench_leaves_the_data_as_it_was_however_it_ends() {
+    // The first is the name that `redis-benchmark` uses.
+    const OWN_DATA: &str = "MSET key:000000000001 mine bench:000000000001 mine";
+    const CHECK_DATA: &str =
+        "MGET key:000000000001 bench:000000000001; DBSIZE -> ['mine', 'mine']; :2";
+
+    let server = Server::start(&["--max-memory", "1MiB"]);
+    let mut connection = server.connect();
+    connection.check(&format!("{OWN_DATA} -> +OK"));
+
+    // These keys take more than one `DEL`.
+    run(&mut bench(&server, "--seconds 1 --keys 2500 --rate 100"), "").success();
+    connection.check(CHECK_DATA);
+
+    run(&mut bench(&server, "--keys 999999999 --value-bytes 1000"), "").expect(1, "", "…OOM…");
+    connection.check(CHECK_DATA);
+
+    for signal_name in ["INT", "TERM"] {
+        let reads_before = count_reads(&server);
+        let running = spawn(&mut bench(&server, "--seconds 600 --keys 100 --connections 4"));
+        wait_until("the load runs", || count_reads(&server) > reads_before);
+
+        signal(running.id(), signal_name);
+
+        Output::wait_for(running).expect(1, "…", "…the benchmark was interrupted\n");
+        connection.check(CHECK_DATA);
+    }
+}
+
+#[test]
+fn a_bench_that_cannot_delete_its_keys_says_how_to() {
+    let mut server = Server::start(&[]);
+    let running = start_bench(&server, "--seconds 600 --keys 20 --connections 2");
+
+    server.kill();
+
+    Output::wait_for(running).expect(1, "…", "…may remain at…--delete-prefix bench:…");
 }
 
 #[test]
@@ -219,7 +260,11 @@ fn a_bench_ends_when_another_client_writes_its_keys() {
     let server = Server::start(&[]);
     let running = start_bench(&server, "--keys 1 --seconds 20 --connections 1 --reads 100");
 
-    server.connect().set("key:000000000000", "other");
+    let mut connection = server.connect();
+    let listing = connection.call(&[b"KEYS", b"bench:*"]);
+    let key = listing.trim_matches(['[', '\'', ']']);
+    connection.check(&format!("STRLEN {key} -> :64"));
+    connection.set(key, "other");
 
     let reason = "…returned a value that the benchmark did not write: $5…";
     Output::wait_for(running).expect(1, "…", reason);
