@@ -19,7 +19,7 @@ use crate::tools::common::server_info::{default_info, info, info_field, rules_ou
 /// A server whose keys are to be scanned.
 pub(in crate::tools) struct KeySource {
     pub(in crate::tools) client: Client,
-    pub(in crate::tools) is_raft_mode: bool,
+    pub(in crate::tools) is_kvstore: bool,
     pub(in crate::tools) may_evict: bool,
     restart_detector: RestartDetector,
     /// In a sharded cluster, what this master said about itself before the scan.
@@ -104,9 +104,9 @@ impl KeySource {
     /// `server_info` is the `INFO` that `client` has just fetched.
     fn new(mut client: Client, server_info: &str) -> KeySource {
         let restart_detector = RestartDetector::start(&mut client, server_info);
-        let is_raft_mode = info_field(server_info, "raft_role").is_some();
+        let is_kvstore = info_field(server_info, "kvstore_version").is_some();
         let may_evict = !rules_out_eviction(server_info);
-        KeySource { client, is_raft_mode, may_evict, restart_detector, master: None }
+        KeySource { client, is_kvstore, may_evict, restart_detector, master: None }
     }
 
     /// Returns whether this is a master of a Redis or Valkey Cluster.

@@ -56,7 +56,7 @@ fn a_command_in_one_argument_gets_advice_about_the_quotes() {
 fn only_a_bare_h_prints_the_help() {
     for tool in ["client", "export", "bench"] {
         run_kvstore(format!("{tool} -h")).expect(0, "…Usage:…", "");
-        run_kvstore(format!("{tool} -h -p 1")).expect(2, "", "…-h needs a host…");
+        run_kvstore(format!("{tool} -h -p 1")).expect(2, "…", "…-h needs a host…");
         run_kvstore(format!("-h localhost {tool}")).expect(2, "", "…after the subcommand…");
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::datasets::restore;
-use super::unexpected_replies::{CLOSE, HANG, encode_bulk, start_mock_with};
+use super::unexpected_replies::{CLOSE, HANG, NO_TRANSACTIONS, encode_bulk, start_mock_with};
 use crate::common::{MIB, Output, run_kvstore};
 
 const KIB: usize = 1024;
@@ -101,7 +101,7 @@ fn values_of_different_sizes_are_read_in_groups_of_at_most_four_mebibytes() {
 
         mock.check_visits_all_keys(EXPORT);
 
-        assert_eq!(mock.count_arguments("MGETPXAT"), group_lens);
+        assert_eq!(mock.list_group_lens(), group_lens);
     }
 }
 
@@ -119,7 +119,7 @@ fn short_pages_share_their_round_trips_unless_the_server_may_evict() {
 
         mock.check_visits_all_keys(EXPORT);
 
-        assert_eq!(mock.count_arguments("MGETPXAT"), group_lens, "{memory:?}");
+        assert_eq!(mock.list_group_lens(), group_lens, "{memory:?}");
         assert_eq!(mock.list_arguments("INFO memory").len(), memory_check_count, "{memory:?}");
     }
 }
@@ -231,13 +231,9 @@ impl Keyspace {
                 Some((_name, claimed_len)) => format!(":{claimed_len}"),
                 None => format!(":{}", self.find_value(key).len()),
             },
-            ["MGETPXAT", keys @ ..] => {
-                let mut reply = format!("*{}", 2 * keys.len());
-                for key in keys {
-                    reply += &format!("\r\n{}\r\n:-1", encode_bulk(self.find_value(key)));
-                }
-                reply
-            }
+            ["MULTI" | "EXEC"] => NO_TRANSACTIONS.into(),
+            ["GET", key] => encode_bulk(self.find_value(key)),
+            ["PTTL", _key] => ":-1".into(),
             ["DEL", keys @ ..] => format!(":{}", keys.len()),
             _ => return None,
         };
@@ -304,6 +300,22 @@ impl RecordingMock {
 
     fn count_arguments(&self, command: &str) -> Vec<usize> {
         self.list_arguments(command).iter().map(Vec::len).collect()
+    }
+
+    /// Returns how many values an export has read in each group. It tries a transaction for each
+    /// key of the group. The mock refuses them all, so a plain `GET` follows the last `EXEC`.
+    fn list_group_lens(&self) -> Vec<usize> {
+        let mut lens = Vec::new();
+        let mut len = 0;
+        for pair in self.requests.lock().unwrap().windows(2) {
+            if pair[0] == "EXEC" {
+                len += 1;
+                if pair[1].starts_with("GET") {
+                    lens.push(std::mem::take(&mut len));
+                }
+            }
+        }
+        lens
     }
 
     /// Returns the `COUNT` of each `SCAN`.

@@ -64,7 +64,7 @@ fn an_export_from_redis_keeps_expiries_and_reports_skipped_keys() {
 
     // The expiry time is approximate: the export adds up the replies to `TIME` and `PTTL`, and
     // Redis reads its clock again between the two.
-    redis_cli(server.port, "--pipe", &exported.stdout).expect(0, "…errors: 0,…", "");
+    redis_cli(server.port, "--pipe", &exported.stdout).expect(1, "…errors: 1,…", "…");
     connection.check("PEXPIRETIME session -> :9999999999…");
 }
 

@@ -19,7 +19,6 @@
 use super::pages::{PAGE_KEYS_MAX, SHORT_PAGE_KEYS};
 use crate::base::error::Result;
 use crate::client::{Client, Response};
-use crate::tools::common::server_info::{is_ok, request_ok};
 
 /// A group with more keys than this is *crowded*, and has a lower limit on its bytes.
 const ORDINARY_GROUP_KEYS_MAX: usize = 100;
@@ -83,18 +82,13 @@ impl ReadLimits {
         &self,
         client: &mut Client,
         keys: &'a [Vec<u8>],
-        has_linearizable_reads: bool,
     ) -> Result<Vec<&'a [Vec<u8>]>> {
         if keys.len() <= 1 {
             return Ok(vec![keys]);
         }
 
         let requests: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", &key[..]]).collect();
-        let lengths = if has_linearizable_reads {
-            send_as_stale_reads(client, requests)?
-        } else {
-            client.pipeline(&requests)?
-        };
+        let lengths = client.pipeline(&requests)?;
         Ok(self.split_by_length(keys, &lengths))
     }
 
@@ -129,22 +123,6 @@ impl ReadLimits {
         groups.push(&keys[group_start..]);
         groups
     }
-}
-
-/// Sends `reads` so that a follower answers from its own copy, which is good enough for sizes.
-/// Otherwise it would wait for its leader once for each key that has expired since the `SCAN`.
-fn send_as_stale_reads(client: &mut Client, reads: Vec<Vec<&[u8]>>) -> Result<Vec<Response>> {
-    let mut requests: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
-    requests.extend(reads);
-    requests.push(vec![b"READWRITE"]);
-    let mut replies = client.pipeline(&requests)?;
-
-    // The values themselves must not be stale, so the export cannot go on without `READWRITE`.
-    let is_restored = replies.pop().is_some_and(|reply| is_ok(&reply));
-    if !is_restored {
-        request_ok(client, &[b"READWRITE"])?;
-    }
-    Ok(replies.into_iter().skip(1).collect())
 }
 
 #[cfg(test)]

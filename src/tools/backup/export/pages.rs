@@ -10,7 +10,7 @@
 //!
 //! The new connection may lead to another process. `src/tools/common/restarts.rs` notices that.
 
-use super::reader::unexpected_reply_error;
+use super::unexpected_reply_error;
 use crate::base::error::Result;
 use crate::client::scan::parse_page;
 use crate::client::{Client, check_reply};

@@ -1,15 +1,39 @@
 //! Reads values and their expiry times from Redis, which has no single command for both.
 //!
-//! Each key is read in a transaction of its own. But if Redis 7.0 is full and cannot evict, it
-//! refuses to queue even a read. The keys are then read without a transaction.
+//! A client could overwrite a key between the two reads, and the backup would have the old value
+//! with the new expiry time. So each key is read in a transaction of its own. But if Redis 7.0 is
+//! full and cannot evict, it refuses to queue even a read. The keys are then read without one.
 
-use super::reader::{FetchedValue, NO_EXPIRY, NO_SUCH_KEY, unexpected_reply_error};
+use super::unexpected_reply_error;
 use crate::base::error::Result;
 use crate::client::{Client, Response, with_hint};
 use crate::tools::common::server_info::time_ms;
 
+/// What `PTTL` returns for a key that never expires.
+const NO_EXPIRY: i64 = -1;
+
+/// What `PTTL` returns for a key that does not exist.
+const NO_SUCH_KEY: i64 = -2;
+
+/// The result of reading one key.
+pub(super) enum FetchedValue {
+    Found {
+        value: Vec<u8>,
+        /// In milliseconds since the Unix epoch; `None` if the key never expires.
+        expires_at_ms: Option<i64>,
+    },
+    /// The key was deleted or has expired since `SCAN` listed it.
+    Absent,
+    /// The server replied with an error, for example because the key is a Redis list.
+    Refused { reason: String },
+}
+
 /// Reads `keys`, and returns one result for each of them, in the same order.
-pub(super) fn read_from_redis(client: &mut Client, keys: &[Vec<u8>]) -> Result<Vec<FetchedValue>> {
+pub(super) fn read_values(client: &mut Client, keys: &[Vec<u8>]) -> Result<Vec<FetchedValue>> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+
     match read_in_transactions(client, keys)? {
         Some(values) => Ok(values),
         None => read_without_transactions(client, keys),

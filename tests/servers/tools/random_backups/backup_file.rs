@@ -50,7 +50,8 @@ impl Backup {
                     let stored = Stored { value: args[2].clone(), expires_at_ms };
                     backup.keys.push(((database, args[1].clone()), stored));
                 }
-                _marker => backup.has_end_marker |= args[2].starts_with(b"kvstore-export-ends"),
+                b"CLIENT" => backup.has_end_marker |= args[2].starts_with(b"kvstore-export-ends"),
+                other => assert_eq!(other, b"kvstore-export-incomplete"),
             }
         }
         backup

@@ -43,6 +43,8 @@ pub struct Stored {
 pub enum ServerKind {
     /// A real node of this store.
     Store,
+    /// A real node that seems not to know `EXPORT`, like those up to 0.27. An export scans it.
+    StoreWithoutExport,
     Redis,
     /// A Redis with little free memory, from which an export reads a few values at a time.
     Cache,
@@ -62,7 +64,7 @@ pub enum ServerKind {
     RealCluster,
 }
 
-/// The kinds that need no other program.
+/// The kinds that take turns. They need no other program.
 pub const SERVER_KINDS: [ServerKind; 9] = [
     ServerKind::Store,
     ServerKind::ValkeyCluster,
@@ -85,7 +87,7 @@ impl ServerKind {
     }
 
     pub fn is_real(self) -> bool {
-        matches!(self, Self::Store | Self::RealCluster)
+        matches!(self, Self::Store | Self::StoreWithoutExport | Self::RealCluster)
     }
 }
 
@@ -208,8 +210,8 @@ impl Case {
             // Two of these exceed what an export asks a full cache for.
             value.extend(vec![b'x'; 10_000]);
         } else if self.shape == Shape::OnlyDatabaseZero && self.source == ServerKind::Store {
-            // A page of these exceeds what an export reads at once.
-            value.extend(vec![b'x'; 150]);
+            // Together, these exceed what an export reads at once.
+            value.extend(vec![b'x'; 250]);
         }
 
         // On a real target, a key that expires soon might do so before the test has looked.

@@ -17,8 +17,8 @@ use crate::tools::redis_cluster::{RedisMaster, form_cluster};
 /// A restore skips a key that has less time left than this.
 const REMAINING_TTL_MS_MIN: i64 = 1_000;
 
-/// A real Redis reads its clock again between `TIME` and `PTTL`, so the sum is not exact.
-const REAL_REDIS_EXPIRY_ERROR_MS_MAX: u64 = 60_000;
+/// A real server reads its clock again between `TIME` and `PTTL`, so the sum is not exact.
+const SCANNED_EXPIRY_ERROR_MS_MAX: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
@@ -49,7 +49,7 @@ impl Harness {
 
     fn fill(&self, kind: ServerKind, contents: &Contents, time_ms: i64) -> Box<dyn Servers> {
         match kind {
-            ServerKind::Store => {
+            ServerKind::Store | ServerKind::StoreWithoutExport => {
                 Box::new(RealStore::new([self.nodes[0].port, self.nodes[1].port], contents))
             }
             ServerKind::RealCluster => {
@@ -249,9 +249,12 @@ impl<'a> Job<'a> {
     fn is_export_of(&self, exported: &Stored, original: &Stored) -> bool {
         let has_same_expiry = match (exported.expires_at_ms, original.expires_at_ms) {
             (Some(exported_ms), Some(original_ms))
-                if self.case.source == ServerKind::RealCluster =>
+                if matches!(
+                    self.case.source,
+                    ServerKind::RealCluster | ServerKind::StoreWithoutExport
+                ) =>
             {
-                exported_ms.abs_diff(original_ms) <= REAL_REDIS_EXPIRY_ERROR_MS_MAX
+                exported_ms.abs_diff(original_ms) <= SCANNED_EXPIRY_ERROR_MS_MAX
             }
             (exported_ms, original_ms) => exported_ms == original_ms,
         };
@@ -372,7 +375,7 @@ impl<'a> Job<'a> {
             && report.code == Some(1)
             && self.server_kind() != ServerKind::RealCluster
         {
-            let message = plan.fault.expected_message(self.tool);
+            let message = plan.fault.expected_message(self.tool, self.server_kind());
             let is_batch_in_doubt = matches!(plan.fault, Fault::Restart | Fault::Detour)
                 && report.stderr.contains("during a batch of writes, and then led to another node");
             let is_explained = report.stderr.contains(message) || is_batch_in_doubt;

@@ -70,8 +70,8 @@ pub enum Timing {
     AtStart,
     /// Before the first `SELECT`. A takeover during a batch would leave that batch in doubt.
     BeforeFirstBatch,
-    /// Before a `SCAN`, or the `EXISTS` with which a restore begins a batch. At other points, the
-    /// tool would get an error reply, and fail even if its final checks were broken.
+    /// Before a `SCAN`, an `EXPORT`, or the `EXISTS` with which a restore begins a batch. At other
+    /// points, the tool would get an error reply, and fail even if its final checks were broken.
     BeforeAnyBatch,
     BeforeAnyRequest,
     BeforeFinalChecks,
@@ -115,7 +115,8 @@ fn list_faults(tool: Tool, server: ServerKind) -> Vec<(Fault, Timing)> {
     use Timing::*;
 
     let anywhere = match server {
-        ServerKind::Store => vec![Disconnect, Crash, Restart, ProxySwitch, Writer],
+        ServerKind::Store => vec![Disconnect, Crash, Restart, ProxySwitch],
+        ServerKind::StoreWithoutExport => Vec::new(),
         ServerKind::Redis => vec![Disconnect, Restart, ProxySwitch, DemotionAndPromotion, Writer],
         ServerKind::Cache => vec![Eviction, EvictionAfterReset, EvictionAndDisconnect, Writer],
         ServerKind::WithoutTransactions => vec![Writer],
@@ -127,7 +128,8 @@ fn list_faults(tool: Tool, server: ServerKind) -> Vec<(Fault, Timing)> {
         ServerKind::RealCluster => vec![Disconnect, Crash],
     };
     let refused_commands: &[&str] = match server {
-        ServerKind::Store => &["SELECT", "SCAN", "MGETPXAT", "SET", "DEL"],
+        ServerKind::Store if tool == Tool::Export => &["EXPORT"],
+        ServerKind::Store => &["SELECT", "SCAN", "SET", "DEL"],
         ServerKind::Redis => &["SELECT", "SCAN", "TIME", "GET", "PTTL", "SET", "DEL"],
         ServerKind::WithoutTransactions => &["TIME", "GET", "PTTL"],
         ServerKind::Cache => &["STRLEN", "EXISTS"],
@@ -188,7 +190,7 @@ impl Fault {
         use Fault::*;
 
         match self {
-            Refusal("GET" | "PTTL" | "STRLEN" | "MGETPXAT") | Writer => tool == Tool::Export,
+            Refusal("GET" | "PTTL" | "STRLEN") | Writer => tool == Tool::Export,
             Refusal("SET" | "EXISTS") | RedirectLoop | RepeatedRefusals => tool == Tool::Restore,
             EarlyTakeover | EarlyTakeoverAndEviction => tool == Tool::Restore,
             Refusal("DEL") => tool == Tool::DeletePrefix,
@@ -208,7 +210,9 @@ impl Fault {
         use Fault::*;
 
         match self {
-            Disconnect | EarlyTakeover | PlannedFailover | Refusal("STRLEN" | "EXISTS") => true,
+            // A node forgets an export together with its connection.
+            Disconnect => tool != Tool::Export || server != ServerKind::Store,
+            EarlyTakeover | PlannedFailover | Refusal("STRLEN" | "EXISTS") => true,
             ReplyLimit | RepeatedRefusals => true,
             Reshard | ReshardAndReturn | Migration | StaleSlotMap => tool == Tool::Restore,
             Writer => server != ServerKind::WithoutTransactions,
@@ -224,10 +228,16 @@ impl Fault {
     }
 
     /// Returns a part of the message that the tool must print if it fails because of this fault.
-    pub fn expected_message(self, tool: Tool) -> &'static str {
+    pub fn expected_message(self, tool: Tool, server: ServerKind) -> &'static str {
         use Fault::*;
 
         match self {
+            // Either the new connection has no export, or it has begun one at another node.
+            Disconnect | Restart | ProxySwitch | Detour
+                if tool == Tool::Export && server == ServerKind::Store =>
+            {
+                " again"
+            }
             Restart | ProxySwitch | Detour if tool == Tool::Restore => "restarted or replaced",
             Restart | ProxySwitch | Detour => "a new connection led to another node: try again",
             Eviction | EvictionAfterReset | EvictionAndDisconnect => "the server evicted",
@@ -301,7 +311,7 @@ impl FaultPlan {
                 Fault::RedirectLoop | Fault::RepeatedRefusals => request.command == "SET",
                 _ if timing == Timing::BeforeFirstBatch => request.command == "SELECT",
                 _ if timing == Timing::BeforeAnyRequest => request.is_about_keys(),
-                _ => request.command == "SCAN" || request.command == "EXISTS",
+                _ => matches!(&*request.command, "SCAN" | "EXPORT" | "EXISTS"),
             };
             if is_suitable && request.node == victim {
                 candidates.push(index);

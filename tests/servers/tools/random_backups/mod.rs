@@ -25,7 +25,7 @@
 //! A run has one kind of fault, which begins before the tool's final checks. Only some kinds strike
 //! again during the retry. The backup itself is not damaged: see `restores.rs` and
 //! `damaged_backups.rs` for that. This store runs as a single node in memory: `exports.rs` and
-//! `failovers.rs` have its clusters and disks.
+//! `failovers.rs` have its clusters and disks, and `export_instants.rs` its concurrent writers.
 
 mod backup_file;
 mod cases;
@@ -39,7 +39,9 @@ use std::collections::BTreeSet;
 
 use kvstore::random::Random;
 
+pub(super) use self::backup_file::Backup;
 use self::cases::{Case, LONG_NAMES_SEED, PAGE_KEYS, SERVER_KINDS, SHAPES, ServerKind, Shape};
+pub(super) use self::cases::{Contents, Stored};
 use self::checks::{Harness, Job, Tool};
 use self::faults::{Fault, FaultPlan, Scenario, Timing, list_scenarios};
 use self::gateway::SeenRequest;
@@ -92,16 +94,26 @@ fn check_quick_seeds(tool: Tool) {
     let mut coverage = Coverage::default();
 
     if std::env::var_os("SEED").is_some() {
-        check_case(&harness, tool, &Case::generate(seed_or(0)), &mut coverage);
+        check_seed(&harness, tool, seed_or(0), &mut coverage);
         return;
     }
 
     for seed in 0..QUICK_SEED_COUNT {
-        check_case(&harness, tool, &Case::generate(seed), &mut coverage);
+        check_seed(&harness, tool, seed, &mut coverage);
     }
 
     let gaps = coverage.find_gaps(tool);
     assert!(gaps.is_empty(), "the seeds of {tool:?} have never reached {gaps:#?}");
+}
+
+fn check_seed(harness: &Harness, tool: Tool, seed: u64, coverage: &mut Coverage) {
+    let case = Case::generate(seed);
+    check_case(harness, tool, &case, coverage);
+
+    if tool == Tool::Export && case.source == ServerKind::Store {
+        let scanned = Case { source: ServerKind::StoreWithoutExport, ..case };
+        check_case(harness, tool, &scanned, coverage);
+    }
 }
 
 fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverage) {
@@ -121,7 +133,7 @@ fn check_case(harness: &Harness, tool: Tool, case: &Case, coverage: &mut Coverag
     coverage.servers.insert(server);
     coverage.rare_states.extend(undisturbed.rare_states);
     let aims_at_limits = matches!(case.shape, Shape::OnlyDatabaseZero | Shape::LongNames);
-    if server == ServerKind::Store && aims_at_limits {
+    if matches!(server, ServerKind::Store | ServerKind::StoreWithoutExport) && aims_at_limits {
         coverage.note_crossed_limits(&undisturbed.requests);
     }
 
@@ -179,7 +191,7 @@ enum RareState {
     FullPage,
     PageLimitedByBytes,
     PageDeletedInParts,
-    FullGroup,
+    FullPageOfRecords,
     FullBatch,
 }
 
@@ -203,9 +215,9 @@ impl Coverage {
         if count("DEL") > count("SCAN") {
             self.rare_states.insert(RareState::PageDeletedInParts);
         }
-        let reads_values = |request: &SeenRequest| request.command == "MGETPXAT";
-        if requests.windows(2).any(|pair| pair.iter().all(reads_values)) {
-            self.rare_states.insert(RareState::FullGroup);
+        // One request begins an export, and another finds its end.
+        if count("EXPORT") > 3 {
+            self.rare_states.insert(RareState::FullPageOfRecords);
         }
         if count("EXISTS") > 1 {
             self.rare_states.insert(RareState::FullBatch);
@@ -237,7 +249,7 @@ impl Coverage {
                 RareState::RepeatedKey,
                 RareState::FullPage,
                 RareState::PageLimitedByBytes,
-                RareState::FullGroup,
+                RareState::FullPageOfRecords,
                 RareState::DatabaseThatTheFirstMasterLacks,
             ],
             Tool::Restore => &[
