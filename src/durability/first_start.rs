@@ -40,7 +40,7 @@ pub(super) fn check_no_file_is_in_the_way(files: &dyn FileLayer) -> Result<()> {
             Ok(_) => {
                 return Err(Error::Fatal(format!(
                     "it holds no node's data, but has a file named {name}, which the node would \
-                     overwrite; move that file away, or choose an empty directory with --data-dir \
+                     overwrite; move that file away, or choose another directory with --data-dir \
                      DIR"
                 )));
             }

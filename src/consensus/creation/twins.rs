@@ -19,7 +19,7 @@
 //! # What is left out
 //!
 //! - If both twins have accepted writes, each lacks some. The rank then favours the one that has
-//!   had more commits since the copy was made.
+//!   had more commits since the copy was made. Deleting expired keys counts as a write.
 //! - A snapshot does not say which of its entries changed a key last, so all of them count as
 //!   changes.
 //! - A twin with other voters is never stopped here, because it cannot commit without them. They

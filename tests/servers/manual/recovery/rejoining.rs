@@ -78,7 +78,7 @@ fn a_copy_of_a_running_member_rejoins_and_its_original_stays_a_member() {
         wait_for_peers(&copy, "copied data directory");
 
         operator.save(&procedure().step(2), slice::from_mut(&mut copy));
-        procedure().step(3).assert_says("a copy and you keep its original");
+        procedure().step(3).assert_says("a copy and you keep its twin");
         restart_empty(&operator, slice::from_mut(&mut copy), &healthy);
 
         ledger.write_batch(&original, "second");
