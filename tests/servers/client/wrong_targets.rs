@@ -56,11 +56,13 @@ fn a_named_server_fails_over_to_the_variable_only_if_that_lists_it() {
 }
 
 #[test]
-fn without_a_named_server_the_variable_lists_the_alternatives() {
-    let server = Server::start(&[]);
+fn the_variable_of_the_port_names_a_server_too() {
+    let (real, mut connection) = start_and_connect(&[]);
+    connection.set("order", "new");
 
-    let mut client = kvstore("client ECHO reached");
-    client.env("KVSTORE_PORT", free_port().to_string()).env("KVSTORE_ALSO", server.address());
+    let mut client = kvstore("client FLUSHALL");
+    client.env("KVSTORE_PORT", free_port().to_string()).env("KVSTORE_ALSO", real.address());
 
-    run(&mut client, "").expect(0, "reached\n", "");
+    run(&mut client, "").expect(1, "", "…cannot connect…");
+    connection.expect_value("order", "new");
 }
