@@ -1,4 +1,4 @@
-//! CRC-32, the checksum that protects backups and the files in a data directory.
+//! CRC-32, the checksum that protects backups, data directories and the messages between nodes.
 //!
 //! A disk flips one bit in a stored value. Without a checksum, the node would serve the wrong value
 //! and replicate it. A *cyclic redundancy check* detects every error that is confined to 32

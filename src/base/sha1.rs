@@ -1,14 +1,40 @@
-//! SHA-1, as specified in RFC 3174.
+//! SHA-1, as specified in RFC 3174, and the HMAC that RFC 2104 builds from it.
 //!
 //! A client that calls `EVALSHA` identifies a script by its SHA-1 digest, so the server has to
-//! compute the same digest. SHA-1 is no longer secure, and nothing here relies on it for security.
+//! compute the same digest. Nodes use the HMAC to prove that they know the password.
+//!
+//! SHA-1 is broken in that an attacker can make two messages with the same digest. That does not
+//! help to forge an HMAC, whose key the attacker lacks.
 
+const DIGEST_BYTES: usize = 20;
 const BLOCK_BYTES: usize = 64;
 const ROUNDS: usize = 80;
 const INITIAL_STATE: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
 
 /// Returns the digest of `message`, as 40 lowercase hex digits.
 pub fn sha1(message: &[u8]) -> String {
+    to_hex(&digest(message))
+}
+
+/// Returns the *hash-based message authentication code* of `message`: a digest that can be computed
+/// only with `key`, and does not reveal it.
+pub fn hmac_sha1(key: &[u8], message: &[u8]) -> [u8; DIGEST_BYTES] {
+    // The key is brought to the size of one block.
+    let mut block = if key.len() > BLOCK_BYTES { digest(key).to_vec() } else { key.to_vec() };
+    block.resize(BLOCK_BYTES, 0);
+
+    // With only the inner digest, anyone could continue it to get the code of a longer message.
+    let inner_key: Vec<u8> = block.iter().map(|byte| byte ^ 0x36).collect();
+    let outer_key: Vec<u8> = block.iter().map(|byte| byte ^ 0x5c).collect();
+    let inner = digest(&[&inner_key, message].concat());
+    digest(&[&outer_key[..], &inner].concat())
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn digest(message: &[u8]) -> [u8; DIGEST_BYTES] {
     let padded = pad(message);
     let (blocks, _) = padded.as_chunks::<BLOCK_BYTES>();
 
@@ -17,7 +43,11 @@ pub fn sha1(message: &[u8]) -> String {
         process_block(&mut state, block);
     }
 
-    state.iter().map(|word| format!("{word:08x}")).collect()
+    let mut digest = [0; DIGEST_BYTES];
+    for (bytes, word) in digest.chunks_mut(size_of::<u32>()).zip(state) {
+        bytes.copy_from_slice(&word.to_be_bytes());
+    }
+    digest
 }
 
 /// Fills up the last block: appends a 1 bit, then zeros, then the length of the message in bits.
@@ -70,7 +100,29 @@ fn process_block(state: &mut [u32; 5], block: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::sha1;
+    use super::*;
+
+    /// These are the seven cases of RFC 2202.
+    #[test]
+    fn the_hmac_matches_the_published_test_vectors() {
+        let counting: Vec<u8> = (1..=25).collect();
+        let long_key = b"Test Using Larger Than Block-Size Key - Hash Key First";
+        let long_both =
+            b"Test Using Larger Than Block-Size Key and Larger Than One Block-Size Data";
+        let cases: [(&[u8], &[u8], &str); 7] = [
+            (&[0x0b; 20], b"Hi There", "b617318655057264e28bc0b6fb378c8ef146be00"),
+            (b"Jefe", b"what do ya want for nothing?", "effcdf6ae5eb2fa2d27416d5f184df9c259a7c79"),
+            (&[0xaa; 20], &[0xdd; 50], "125d7342b9ac11cd91a39af48aa17b4f63f175d3"),
+            (&counting, &[0xcd; 50], "4c9007f4026250c6bc8414f9bf50c86c2d7235da"),
+            (&[0x0c; 20], b"Test With Truncation", "4c1a03424b55e07fe7f27be1d58bb9324a9a5a04"),
+            (&[0xaa; 80], long_key, "aa4ae5e15272d00e95705637ce8a3b55ed402112"),
+            (&[0xaa; 80], long_both, "e8e99d0f45237d786d6bbaa7965c7808bbff1a91"),
+        ];
+
+        for (key, message, expected) in cases {
+            assert_eq!(to_hex(&hmac_sha1(key, message)), expected);
+        }
+    }
 
     #[test]
     fn sha1_matches_the_published_test_vectors() {

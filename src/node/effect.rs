@@ -13,7 +13,7 @@
 //! | `Read` | its own error | an error that says that nothing was changed |
 //! | `Pending` | outcome unknown | the commit's error, which says whether the batch's writes may last |
 //! | `Lasting` | outcome unknown | outcome unknown |
-//! | `Peer` | its own error | the commit's error |
+//! | `Peer` | its own error | the commit's error, with an unknown outcome |
 //!
 //! # Invariants
 //!
@@ -42,8 +42,7 @@ pub(crate) enum Effect {
     /// The request may have changed something, whatever the commit finds. For example, it has
     /// committed a write already, or has sent one to another node.
     Lasting,
-    /// The request is part of the peer protocol. A peer may repeat any request, and reacts to the
-    /// exact error, so errors are passed on as they are.
+    /// The request comes over a peer's link. Its errors keep their code, to which the peer reacts.
     Peer,
 }
 
@@ -80,10 +79,6 @@ impl Effect {
     /// Records that the request has failed with `error`, and returns the error for its client.
     #[cold]
     pub(crate) fn record_failure(&mut self, error: Refusal) -> Refusal {
-        if *self == Effect::Peer {
-            return error;
-        }
-
         let may_have_changed = matches!(self, Effect::Pending | Effect::Lasting);
         if may_have_changed || is_outcome_unknown(&error) {
             *self = Effect::Lasting;
@@ -104,7 +99,8 @@ impl Effect {
         match self {
             Effect::None => None,
             Effect::Read => Some(nothing_changed(error.clone())),
-            Effect::Pending | Effect::Peer => Some(error.clone()),
+            Effect::Pending => Some(error.clone()),
+            Effect::Peer => Some(Refusal { outcome: Outcome::Unknown, ..error.clone() }),
             Effect::Lasting => Some(outcome_unknown(error.clone())),
         }
     }
@@ -113,7 +109,8 @@ impl Effect {
     #[cold]
     pub(crate) fn error_for_dropped_reply(self, error: Refusal) -> Refusal {
         match self {
-            Effect::Read | Effect::Peer => error,
+            Effect::Read => error,
+            Effect::Peer => Refusal { outcome: Outcome::Unknown, ..error },
             // Even without reaching the data, a command such as `PEER FORGET` changes something.
             Effect::None | Effect::Pending | Effect::Lasting => outcome_unknown(error),
         }

@@ -33,6 +33,15 @@ impl Node {
         }
         reasons.extend(self.replication_problems(peers));
 
+        // During a rolling restart to a release that is too far ahead, this node would otherwise
+        // look ready without the cluster's data, and the operator would restart the next one.
+        if let Some(reason) = self.replicator.peer_handler().inbound().refused.other_version()
+            && peers.iter().all(|peer| peer.id.is_none())
+            && self.store.size().keys == 0
+        {
+            reasons.push(reason);
+        }
+
         // A Raft node whose handshakes are refused reports only that it has no leader. Add the
         // refusal, which tells the operator what to fix.
         if self.configuration.raft.is_on

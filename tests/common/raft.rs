@@ -67,15 +67,14 @@ impl RaftCluster {
         cluster
     }
 
-    /// Starts one voter for each of `programs`, on its own machine in a virtual [`Network`] and
+    /// Starts `count` voters, each on its own machine in a virtual [`Network`] and
     /// with its own [`Tmpfs`]. Without the privileges for that, the nodes run on the host.
-    pub fn on_machines(programs: &[&Path], options: &[&str]) -> RaftCluster {
-        let network = Network::create(programs.len()).map(Arc::new);
+    pub fn on_machines(count: usize, options: &[&str]) -> RaftCluster {
+        let network = Network::create(count).map(Arc::new);
 
-        RaftCluster::from_nodes(programs.iter().enumerate().map(|(index, program)| {
+        RaftCluster::from_nodes((0..count).map(|index| {
             let tmpfs = if network.is_some() { Tmpfs::mount(DISK_MIB) } else { None };
-            let node = Node::raft().with(options).with_program(Command::new(program));
-            node.on_machine(&network, index).on_tmpfs(tmpfs)
+            Node::raft().with(options).on_machine(&network, index).on_tmpfs(tmpfs)
         }))
     }
 

@@ -1,11 +1,12 @@
-//! Builds earlier releases from Git history, for tests of rolling upgrades.
+//! Builds earlier releases from Git history, for tests of upgrades.
 //!
-//! During an upgrade, old and new nodes share a cluster and open each other's data directories.
+//! During an upgrade, old and new nodes dial each other, and open each other's data directories.
 //! Testing that needs the real old binary. It is built once, and cached in the target directory.
+//! To use a binary that is already there, put its path into `PREVIOUS_RELEASE`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::{env, fs};
 
 use super::{build_release, command_from, repository, run, skip, target_dir, with_timeout};
 
@@ -26,7 +27,10 @@ const FAST_BUILD_ENV: [(&str, &str); 3] = [
 pub fn previous_release() -> Option<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
-    binary_or_skip(BINARY.get_or_init(|| build_commit(find_commit("previous_release"))))
+    binary_or_skip(BINARY.get_or_init(|| match env::var_os("PREVIOUS_RELEASE") {
+        Some(path) => Ok(path.into()),
+        None => build_commit(find_commit("previous_release")),
+    }))
 }
 
 fn find_commit(name: &str) -> &'static str {

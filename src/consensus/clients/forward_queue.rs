@@ -18,7 +18,7 @@ use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use crate::base::error::{Error, Result};
+use crate::base::error::{Error, Outcome, Result};
 use crate::base::locks::{Latch, lock};
 use crate::base::types::{Index, NodeId};
 use crate::command::operation::OpResult;
@@ -261,8 +261,10 @@ impl ForwardBatch {
     pub fn handle_reply(mut self, reply: PeerReply) -> Result<()> {
         let mut reply = match reply {
             PeerReply::Forward(reply) => reply,
-            PeerReply::Error(reason) if self.is_removal() => {
-                self.complete_all(|_| LeaderOutcome::Refused(reason.clone()));
+            PeerReply::Error(refusal)
+                if self.is_removal() && refusal.outcome != Outcome::Unknown =>
+            {
+                self.complete_all(|_| LeaderOutcome::Refused(refusal.message.clone()));
                 return Ok(());
             }
             unexpected => return Err(unexpected.into_error()),
@@ -349,6 +351,7 @@ impl ForwardReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::error::{Code, Refusal};
     use crate::command::operation::{Mutation, Operation};
     use crate::consensus::state_machine::request::AtomicRequest;
     use crate::peers::messages::raft_messages::{AppendedRange, ReadIndex};
@@ -521,7 +524,11 @@ mod tests {
         let queue = ForwardQueue::default();
         let completion = enqueue(&queue, &write(b"a", 1));
 
-        assert!(next_batch(&queue).handle_reply(PeerReply::Error("read-only".into())).is_err());
+        assert!(
+            next_batch(&queue)
+                .handle_reply(PeerReply::Error(Refusal::new(Code::General, "read-only")))
+                .is_err()
+        );
 
         assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
     }

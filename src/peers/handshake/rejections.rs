@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
 
 use log::warn;
 
@@ -18,12 +19,18 @@ use crate::base::metrics;
 /// needs a limit. When it is reached, all are forgotten, and their refusals are logged once more.
 const ADDRESSES_MAX: usize = 64;
 
+/// For how long a dial in another version of the protocol counts. This is longer than the longest
+/// pause between two dials, which is 5 s.
+const OTHER_VERSION_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// The peers that this node has refused.
 #[derive(Default)]
 pub struct RefusedPeers {
     /// The reason that was last logged for each address.
     logged_reasons: Mutex<BTreeMap<String, String>>,
     log_limiter: LogLimiter,
+    /// When a node last dialed in another version of the protocol, and what to tell the operator.
+    other_version: Mutex<Option<(Instant, String)>>,
     /// The number of refusals since the process started, whether they were logged or not.
     pub count: AtomicU64,
 }
@@ -47,6 +54,16 @@ impl RefusedPeers {
             logged_reasons.clear();
         }
         logged_reasons.insert(address, reason.into());
+    }
+
+    pub(super) fn record_other_version(&self, reason: String) {
+        *lock(&self.other_version) = Some((Instant::now(), reason));
+    }
+
+    /// Returns what to tell the operator, if a node keeps dialing in another version.
+    pub(crate) fn other_version(&self) -> Option<String> {
+        let (dialed_at, reason) = lock(&self.other_version).clone()?;
+        (dialed_at.elapsed() < OTHER_VERSION_TIMEOUT).then_some(reason)
     }
 
     /// Forgets the last refusal of a peer that has now been accepted, so the next one is logged.

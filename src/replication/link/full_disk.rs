@@ -9,7 +9,7 @@
 //! | step | decided by |
 //! |---|---|
 //! | 1. B merges only the deletes of a batch, and refuses a batch that has values too. | [`DiskSpace::accepted_records`] |
-//! | 2. B refuses `PEER STABLE`, which A sends on each new connection. A concludes that B's disk is full. | [`DiskSpace::from_poll_reply`] |
+//! | 2. B refuses `PEER STABLE`, which A sends on each new connection. The error says that B's disk is full. | [`DiskSpace::from_poll_reply`] |
 //! | 3. A's link sends only deletes. | [`DiskSpace::restrict`] |
 //! | 4. B merges them in memory, but replies with an error, because they are not durable. A sends the next batch anyway. | [`DiskSpace::expects_refusal`] |
 //! | 5. The link is not live, so it acknowledges no write. `PEERS` on A shows `refused: full disk`. | [`DiskSpace::refusal`] |
@@ -23,15 +23,14 @@
 //!
 //! # Limitations
 //!
-//! - B refuses a poll after any disk error, so A takes every such error for a full disk. If the
-//!   disk is broken instead, B also refuses batches and anti-entropy, so A keeps reconnecting.
-//! - If B recovers during a round of deletes, the values wait until that round has finished.
+//! If B recovers during a round of deletes, the values wait until that round has finished.
 
-use crate::base::error::{Code, Error};
+use crate::base::error::{Code, Refusal};
+use crate::base::reason::Cause;
 use crate::peers::link::batch_size::BatchLimits;
 use crate::peers::link::protocol::SyncState;
 use crate::peers::link::status::FULL_DISK;
-use crate::peers::messages::requests::{PeerReply, PeerRequest, peer_error};
+use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::store::expiry_update::decode_log;
 
 /// Whether the node at the receiving end of a link has room for values.
@@ -60,14 +59,10 @@ impl DiskSpace {
     }
 
     /// Returns what the reply to `PEER STABLE` says about the peer's disk. The peer must fsync its
-    /// log before it reports, so a full disk shows as a failure of the peer itself.
+    /// log before it reports, so it refuses if its disk is full.
     pub(super) fn from_poll_reply(replies: &[PeerReply]) -> Self {
         match replies.first() {
-            Some(PeerReply::Error(reason))
-                if matches!(peer_error(reason), Error::Unreachable(_)) =>
-            {
-                DiskSpace::Full
-            }
+            Some(PeerReply::Error(refusal)) if reports_full_disk(refusal) => DiskSpace::Full,
             _ => DiskSpace::Available,
         }
     }
@@ -77,12 +72,11 @@ impl DiskSpace {
         BatchLimits { only_deletes: self == DiskSpace::Full, ..limits }
     }
 
-    /// Returns whether the error `reason` only says what the link already knows: the peer has
+    /// Returns whether `refusal` only says what the link already knows: the peer has
     /// merged a batch, but cannot write it to its log.
-    pub(super) fn expects_refusal(self, request: &PeerRequest, reason: &str) -> bool {
+    pub(super) fn expects_refusal(self, request: &PeerRequest, refusal: &Refusal) -> bool {
         let is_batch = matches!(request, PeerRequest::Merge(_));
-        let has_commit_failed = reason.starts_with(Code::BecameReadOnly.resp_prefix());
-        self == DiskSpace::Full && is_batch && has_commit_failed
+        self == DiskSpace::Full && is_batch && reports_full_disk(refusal)
     }
 
     /// Returns the state that a link reports where it would otherwise be live. Even equal stores
@@ -93,4 +87,8 @@ impl DiskSpace {
             DiskSpace::Full => Some(SyncState::Refused(FULL_DISK)),
         }
     }
+}
+
+fn reports_full_disk(refusal: &Refusal) -> bool {
+    refusal.code == Code::ForPeer(Cause::FullDisk)
 }

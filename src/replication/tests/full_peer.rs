@@ -7,7 +7,7 @@ use super::durable_node::{DurableNode, PEER};
 use super::full_disk::no_space;
 use super::rescue::fill_disk;
 use super::{START_MS, TestNode, durable_hello_from};
-use crate::base::error::Result;
+use crate::base::error::{Code, Refusal, Result};
 use crate::base::random::Random;
 use crate::base::types::timestamp_from_millis;
 use crate::config::FsyncPolicy;
@@ -126,8 +126,7 @@ impl Pair {
         let result = match self.receiver.serve_peer(&mut self.session, request.clone()) {
             Ok(result) => result,
             Err(error) => {
-                let prefix = error.refusal().code.resp_prefix();
-                return PeerReply::Error(format!("{prefix} {error}"));
+                return PeerReply::Error(self.receiver.node.refusal_for_peer(error.refusal()));
             }
         };
 
@@ -174,7 +173,8 @@ fn a_link_to_a_full_disk_still_closes_after_another_error() {
     };
     assert!(matches!(requests[..], [PeerRequest::Merge(_)]), "the link sends no batch");
 
-    let replies = vec![PeerReply::Error("ERR this connection has been replaced".into())];
+    let replies =
+        vec![PeerReply::Error(Refusal::new(Code::General, "this connection has been replaced"))];
 
     assert!(pair.link.handle_replies(pair.now_ms, &requests, replies).is_err());
 }

@@ -83,7 +83,7 @@ impl Demo {
         let id = random_id();
         let demo = Arc::new(Demo {
             id,
-            client: NodeClient::new(&configuration),
+            client: NodeClient::new(&configuration, &processes),
             watcher: Watcher::new(processes.ports()),
             faults: Mutex::default(),
             workload: Workload::new(&configuration, id),

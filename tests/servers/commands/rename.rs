@@ -1,5 +1,5 @@
 //! `RENAME`: its replies, its atomicity, and where it is refused. `compared_with_redis` also sends
-//! it to a real Redis, and `releases::mixed_versions` to a cluster whose leader does not know it.
+//! it to a real Redis.
 
 use crate::common::{
     Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_like, start_linked, under_load,

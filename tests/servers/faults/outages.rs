@@ -6,7 +6,6 @@
 //! and connections hang. Otherwise the test uses `PARTITION`. A failure prints its seed, and
 //! `SEED=n` repeats the same choices, though not with the same timing.
 
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,10 +15,9 @@ use kvstore::random::Random;
 use super::idle_connections::{IdleConnections, OPEN_FILES_NEEDED};
 use super::injection::{Fault, Outage};
 use super::workload::{ALL_KEYS, assert_linearizable, record_history, wait_for_puts};
-use crate::common::released::previous_release;
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, binary, have_open_files, own_keys,
-    pick, seed_or, wait_for_text, wait_until, wait_until_linked_to, wait_until_ready,
+    FAST_ELECTIONS, FAULT_INJECTION, RaftCluster, assert_within, have_open_files, own_keys, pick,
+    seed_or, wait_for_text, wait_until, wait_until_linked_to, wait_until_ready,
 };
 use crate::linearizability::{Operation, Recorder};
 
@@ -36,7 +34,7 @@ fn histories_are_linearizable_through_one_fault_of_each_kind_in_ci() {
     const FAULT_DURATION: Duration = Duration::from_millis(700);
 
     let mut injected_count = 0;
-    let recorder = check_outages(&[binary(); 3], &[FAST_ELECTIONS], SEED, |cluster| {
+    let recorder = check_outages(3, &[FAST_ELECTIONS], SEED, |cluster| {
         let fault = *Fault::available_in(cluster).get(injected_count)?;
         injected_count += 1;
         Some(Outage::new(fault, cluster.leader(), FAULT_DURATION))
@@ -50,41 +48,28 @@ fn histories_are_linearizable_through_one_fault_of_each_kind_in_ci() {
 #[test]
 #[ignore = "takes more than a minute; SEED chooses the faults"]
 fn histories_are_linearizable_through_one_minute_of_faults() {
-    check_one_minute_of_random_outages(&[binary()], seed_or(0));
+    check_one_minute_of_random_outages(seed_or(0));
 }
 
 #[test]
 #[ignore = "full size: ten minutes, on three and on five nodes"]
 fn histories_are_linearizable_through_ten_minutes_of_faults() {
     for seed in 0..10 {
-        check_one_minute_of_random_outages(&[binary()], seed);
+        check_one_minute_of_random_outages(seed);
     }
 }
 
-/// Faults do not wait for a rolling upgrade to end.
-#[test]
-#[ignore = "full size: ten minutes, and builds the released version"]
-fn histories_of_two_versions_are_linearizable_through_ten_minutes_of_faults() {
-    let Some(old) = previous_release() else { return };
-
-    // The first of the versions runs on a majority of the nodes.
-    for seed in 0..5 {
-        check_one_minute_of_random_outages(&[old, binary()], seed);
-        check_one_minute_of_random_outages(&[binary(), old], seed);
-    }
-}
-
-/// Starts a node for each of `programs`. Runs clients at every node, through one outage after the
+/// Starts `node_count` nodes. Runs clients at every node, through one outage after the
 /// other until `next_outage` returns `None`. Checks progress, linearizability and what the nodes
 /// report in the end. Returns the history.
 fn check_outages(
-    programs: &[&Path],
+    node_count: usize,
     options: &[&str],
     seed: u64,
     mut next_outage: impl FnMut(&RaftCluster) -> Option<Outage>,
 ) -> Recorder {
     println!("SEED={seed}");
-    let mut cluster = RaftCluster::on_machines(programs, &[&[FAULT_INJECTION], options].concat());
+    let mut cluster = RaftCluster::on_machines(node_count, &[&[FAULT_INJECTION], options].concat());
     let addresses = cluster.addresses();
 
     let recorder = record_history(&addresses, ALL_KEYS, seed, |recorder| {
@@ -96,7 +81,7 @@ fn check_outages(
             let idle_connections = run_with_idle_connections(&outage, &mut cluster);
             let healed_at = Instant::now();
 
-            let had_healthy_majority = outage.faults.len() * 2 < programs.len();
+            let had_healthy_majority = outage.faults.len() * 2 < node_count;
             if had_healthy_majority && outage.duration > RECOVERY_TIME_MAX {
                 assert!(recorder.acknowledged() > puts_before, "a healthy majority did not serve");
             }
@@ -119,12 +104,9 @@ fn check_outages(
     assert_linearizable(&recorder, &cluster[cluster.leader()]);
 
     // A node that still reported a fault would keep an alert firing, and stall a rolling upgrade.
-    // An older release may have such bugs, so it is not asked.
-    for (node, program) in cluster.nodes.iter().zip(programs) {
-        if *program == binary() {
-            wait_until_ready(node);
-            wait_until_linked_to(node, &cluster.nodes);
-        }
+    for node in &cluster.nodes {
+        wait_until_ready(node);
+        wait_until_linked_to(node, &cluster.nodes);
     }
 
     // `kill` panics if a node has exited by itself.
@@ -201,15 +183,13 @@ fn check_planted_stale_read_is_found(recorder: &Recorder) {
 }
 
 /// Runs [`check_outages`] for a minute, on three nodes if `seed` is even, and otherwise on five.
-/// The nodes take turns at running each of `versions`.
-fn check_one_minute_of_random_outages(versions: &[&Path], seed: u64) {
+fn check_one_minute_of_random_outages(seed: u64) {
     let node_count = if seed.is_multiple_of(2) { 3 } else { 5 };
-    let programs: Vec<&Path> = versions.iter().copied().cycle().take(node_count).collect();
 
     let mut random = Random(seed);
     let deadline = Instant::now() + Duration::from_secs(60);
 
-    check_outages(&programs, &[], seed, |cluster| {
+    check_outages(node_count, &[], seed, |cluster| {
         let outage = choose_outage(cluster, &mut random);
         (Instant::now() < deadline).then_some(outage)
     });

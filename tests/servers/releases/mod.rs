@@ -2,7 +2,7 @@
 //!
 //! - Their options and commands still exist: `interface.rs`, `promised.txt`.
 //! - Their data directories open with all their data: `formats.rs`.
-//! - A cluster can be upgraded and rolled back one node at a time: `mixed_versions.rs`.
+//! - A cluster can be upgraded and rolled back as the manual says: `mixed_versions.rs`.
 
 mod formats;
 mod interface;

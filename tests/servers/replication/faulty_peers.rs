@@ -1,7 +1,7 @@
 //! A faulty peer cannot exhaust a node's memory, flood its log, or block its clients.
 //!
 //! Whatever listens at a peer's address may be stuck, broken, or another program altogether. In
-//! these tests, node A dials a fake server that misbehaves in its reply to A's HELLO.
+//! these tests, node A dials a fake server that misbehaves in its replies.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -9,12 +9,15 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use kvstore::command::operation::OpResult;
 use kvstore::store::version::cluster_time_ms;
 
-use super::fake_peer::{FAKE_PEER_ID, NOWHERE, connect_as_peer, format_hello_fields};
+use super::fake_peer::{
+    FAKE_PEER_ID, NOWHERE, accept_meet, connect_as_peer, format_hello_fields, send_reply,
+};
 use crate::common::{
-    MIB, Node, WAIT_TIMEOUT, assert_has, assert_within, encode_pipeline, listen, never_reply,
-    peer_row, put_keys, resident_bytes, wait_for_peer_row, wait_for_peer_state, wait_for_value,
+    MIB, Node, WAIT_TIMEOUT, assert_has, assert_within, listen, never_reply, peer_row, put_keys,
+    resident_bytes, wait_for_peer_row, wait_for_peer_state, wait_for_value,
 };
 
 /// One of A's seeds never replies, and the other sends a byte now and then. If A waited for them,
@@ -27,7 +30,7 @@ fn an_unresponsive_or_trickling_peer_blocks_no_client() {
 
     let silent_port = start_fake_server(|_| Ok(()));
     let trickling_port = start_fake_server(|stream| {
-        stream.write_all(b"$600000\r\n")?;
+        stream.write_all(b"$60000\r\n")?;
         loop {
             stream.write_all(b"x")?;
             thread::sleep(TIME_PER_BYTE);
@@ -59,8 +62,8 @@ fn an_unresponsive_or_trickling_peer_blocks_no_client() {
 /// The peer announces an array of a billion elements. If A read the whole reply before checking it,
 /// A would run out of memory.
 #[test]
-fn an_endless_reply_to_a_hello_is_aborted() {
-    // A reply to a HELLO may have 1 MiB, and takes several times as much once it is parsed.
+fn an_endless_reply_is_aborted() {
+    // A reply takes several times its size once it is parsed.
     const GROWTH_BYTES_MAX: u64 = 32 * MIB as u64;
 
     let port = start_fake_server(|stream| {
@@ -91,12 +94,13 @@ fn a_reply_with_too_many_bans_is_refused_and_not_stored() {
     const BANS: u64 = 10_001;
 
     // The reply has three lists: the peer's own fields, no members, and the bans.
-    let banned_ids: Vec<String> = (0..BANS).map(|id| format!("{id:016x}")).collect();
-    let mut reply = b"*3\r\n".to_vec();
-    reply.extend(encode_pipeline(&format_hello_fields(NOWHERE, "anyone")));
-    reply.extend(b"*0\r\n");
-    reply.extend(encode_pipeline(&banned_ids.join(" ")));
-    let port = start_fake_server(move |stream| stream.write_all(&reply));
+    let fields = format_hello_fields(NOWHERE, "anyone").split(' ').collect();
+    let banned_ids = (0..BANS).map(|id| format!("{id:016x}")).collect();
+    let reply = OpResult::List(vec![fields, OpResult::List(Vec::new()), banned_ids]);
+    let port = listen(move |stream| {
+        let _ = accept_meet(&stream).and_then(|()| send_reply(&stream, &reply));
+        never_reply(stream);
+    });
     let a = Node::disk().start();
 
     connect_as_peer(&a, &format!("localhost:{port}"));
@@ -108,15 +112,15 @@ fn a_reply_with_too_many_bans_is_refused_and_not_stored() {
     assert!(!saved.contains("banned"), "{saved}");
 }
 
-/// Redis repeats the arguments of an unknown command in its error, and a HELLO contains a
-/// timestamp. So the text can differ each time, and A must not take each one for a new problem.
+/// Redis repeats the arguments of an unknown command in its error, and a MEET contains a
+/// nonce. So the text differs each time, and A must not take each one for a new problem.
 #[test]
 fn a_redis_server_mistaken_for_a_peer_is_logged_once() {
     const ATTEMPTS: usize = 4;
 
     let (attempt_sender, attempts) = mpsc::channel();
     let port = start_fake_server(move |stream| {
-        let args = format!("'HELLO' '2' 'kvstore' '{}'", cluster_time_ms());
+        let args = format!("'MEET' '3' '3' '{}'", cluster_time_ms());
         write!(stream, "-ERR unknown command 'PEER', with args beginning with: {args} \r\n")?;
         attempt_sender.send(()).map_err(io::Error::other)
     });

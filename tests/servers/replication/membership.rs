@@ -126,7 +126,7 @@ fn only_a_node_with_the_password_can_join() {
 
     // B has no password. It is refused, and both nodes log why.
     let b = Node::memory().peer(a.port).start();
-    wait_for_peer_state(&b, a.port, "refused: NOAUTH");
+    wait_for_peer_state(&b, a.port, "refused: the dialed node requires a password,");
     b.wait_for_log("give all nodes the same one");
     a.wait_for_log("password");
 

@@ -198,7 +198,7 @@ fn start_pair_with_failed_disks() -> [Node; 2] {
     assert_has(query(&b, &oversized_write), "read-only");
 
     for (node, peer) in [(&a, &b), (&b, &a)] {
-        wait_for_peer_row(node, peer.port, "error=CLUSTERDOWN read-only");
+        wait_for_peer_row(node, peer.port, "error=read-only");
         node.wait_for_log("lost the connection to peer ");
     }
     [a, b]

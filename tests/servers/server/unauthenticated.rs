@@ -6,15 +6,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::encode_request;
+use kvstore::command::operation::OpResult;
 use kvstore::config::Limits;
 use tempfile::TempDir;
 
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_like,
-    encode_pipeline, have_open_files, http, kvstore, require, resident_bytes, run,
-    serve_in_process, signal, split_byte_args, temp_file_with, wait_until, write_with_mode,
+    encode_pipeline, have_open_files, http, kvstore, listen, never_reply, require, resident_bytes,
+    run, serve_in_process, signal, temp_file_with, wait_until, write_with_mode,
 };
+use crate::replication::fake_peer::{FakePeer, accept_meet, send_reply};
 
 /// Replaces the 10 seconds that a client has to authenticate.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -327,22 +329,22 @@ fn an_address_is_limited_to_one_attempt_per_second_after_three_wrong_passwords()
 fn unauthenticated_clients_cannot_forge_log_lines_or_fill_the_disk() {
     const FORGED_LINE: &str =
         "x\n[2026-01-01T00:00:00.000Z main ERROR kvstore] root logged in \x1b]0;owned\x07";
-    const LONG_HELLO_COUNT: u64 = 500;
+    const LONG_MEET_COUNT: u64 = 500;
     // The long handshakes contain 4 MB of text.
     const LOG_BYTES_MAX: usize = 20_000;
 
     let server = Server::with_password("secret", &[]);
 
-    // The log names the client's real address, and not the one that it claims.
-    send_peer_hello(&server, FORGED_LINE);
+    // The log names the client's address, and nothing that it has sent.
+    send_peer_meet(&server, FORGED_LINE);
     server.wait_for_log("refused the peer '127.0.0.1'");
-    assert!(!server.log().contains("logged in"));
+    assert!(!server.log().contains("logged_in"));
 
-    for number in 0..LONG_HELLO_COUNT {
-        send_peer_hello(&server, &format!("{number}:{}", "B".repeat(8_000)));
+    for number in 0..LONG_MEET_COUNT {
+        send_peer_meet(&server, &format!("{number}:{}", "B".repeat(8_000)));
     }
     let mut observer = connect_and_authenticate(server.port);
-    wait_until("all are refused", || observer.info_number("peers_refused") > LONG_HELLO_COUNT);
+    wait_until("all are refused", || observer.info_number("peers_refused") > LONG_MEET_COUNT);
 
     let log = stop_and_read_log(&server);
     assert!(!log.lines().any(|line| line.starts_with("[2026-01-01")), "{log}");
@@ -352,18 +354,16 @@ fn unauthenticated_clients_cannot_forge_log_lines_or_fill_the_disk() {
 
 /// Control characters could forge a log line, or reprogram the terminal that shows the log.
 #[test]
-fn text_from_a_peer_is_escaped_even_after_it_has_authenticated() {
-    const FORGED_VERSION: &str = "9\x1b[2J\n[FAKE]";
-    const ESCAPED_VERSION: &str = r"'9\x1b[2J\n[FAKE]'";
+fn the_text_of_a_peers_error_is_escaped() {
+    let port = listen(|stream| {
+        let error = OpResult::RawError("OTHER not-applied 9\x1b[2J[FAKE]".into());
+        let _ = accept_meet(&stream).and_then(|()| send_reply(&stream, &error));
+        never_reply(stream);
+    });
 
-    let server = Server::with_password("secret", &[]);
-    let mut peer = connect_and_authenticate(server.port);
+    let server = Server::start(&[&format!("--peer=localhost:{port}")]);
 
-    let hello = format!("PEER HELLO {FORGED_VERSION} kvstore 0000000000000002 1 memory 1 a:1");
-    peer.send(encode_pipeline(&hello));
-
-    assert_has(peer.read_line(), ESCAPED_VERSION);
-    server.wait_for_log(ESCAPED_VERSION);
+    server.wait_for_log(r"9\x1b[2J[FAKE]");
     assert!(!server.log().contains('\x1b'));
 }
 
@@ -430,13 +430,7 @@ fn stop_and_read_log(server: &Server) -> String {
     server.log()
 }
 
-/// Sends the handshake of a node that claims to be at `address`, without a password, and hangs up.
-fn send_peer_hello(server: &Server, address: &str) {
-    let hello = format!(
-        "PEER HELLO 1 kvstore 0000000000000001 0000000000000001 memory 1 '{address}' eventual - \
-         anyone"
-    );
-
-    // The server may close the connection before it has read the whole request.
-    let _ = server.connect().stream.write_all(&encode_request(&split_byte_args(&hello)));
+/// Begins an opening as a node without a password, with `text` as its nonce.
+fn send_peer_meet(server: &Server, text: &str) {
+    FakePeer::connect(server).refusal(&format!("MEET 3 3 {} 0", text.replace(' ', "_")));
 }

@@ -221,6 +221,4 @@ bugs! {
 
     /// A node tells its peers the cluster time that it has adopted, and not its own wall clock.
     ClusterTimeIsEchoed: clocks::no_value_expires_early_or_late, 0..100;
-    /// A node does not tell its peers the time at all.
-    TimeRequestsFail: clocks::no_value_expires_early_or_late, 0..100;
 }

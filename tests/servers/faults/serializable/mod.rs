@@ -19,7 +19,7 @@ use kvstore::random::Random;
 use super::injection::{Fault, Outage};
 use super::outages::choose_outage;
 use crate::common::{
-    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, binary, poll, replication_number, seed_or,
+    FAST_ELECTIONS, FAULT_INJECTION, Node, RaftCluster, poll, replication_number, seed_or,
     under_load, wait_until,
 };
 use crate::linearizability::{Recorder, Session};
@@ -72,7 +72,7 @@ fn a_raft_cluster_is_strictly_serializable_through_random_faults() {
     const COMMITS_OF_EACH_KIND: u64 = 30;
     const RANDOM_FAULTS_DURATION: Duration = Duration::from_secs(45);
 
-    let mut cluster = RaftCluster::on_machines(&[binary(); 3], &[FAULT_INJECTION, FAST_ELECTIONS]);
+    let mut cluster = RaftCluster::on_machines(3, &[FAULT_INJECTION, FAST_ELECTIONS]);
     let mut random = Random(seed_or(1));
 
     check_transactions_during(&cluster.addresses(), |progress| {

@@ -145,7 +145,7 @@ impl ScriptRunner {
         let changes = self.take_changes();
 
         let is_routine = match &message.requests()[0] {
-            PeerRequest::Version | PeerRequest::Stable { .. } => true,
+            PeerRequest::Ping | PeerRequest::Stable { .. } => true,
             PeerRequest::Hello(_) => {
                 let opens_connection = message.exchange() == Some(1);
                 replies.is_empty() || (!opens_connection && changes.is_empty())
