@@ -26,7 +26,7 @@
 //!
 //! These are the functions that run after a leader gets `SIGTERM`. Indentation shows who calls
 //! whom. The steps above `hand_over` are [the same in both modes](crate::node::shutdown). The
-//! leader's *notice* that it has resigned is an ordinary pre-vote.
+//! leader's *notice* that it has resigned is `PEER RESIGN`.
 //!
 //! ```text
 //! function                          file in src/               what it does
@@ -49,19 +49,16 @@
 //!
 //! [each link's thread, on the leader, once it has resigned]
 //! choose_request                    consensus/link_protocol.rs asks the replica what to send
-//!  next_request_vote                raft/election.rs           finds that it has resigned
-//!   next_notice                     raft/resignation.rs        builds the notice
+//!  next_notice                      raft/resignation.rs        finds that it has resigned
 //!
 //! [the thread of the leader's connection, on each follower]
-//! handle_request_vote               consensus/peer_requests.rs gets the notice
-//!  handle_request_vote              raft/election.rs           forgets the leader
+//! handle_notice                     consensus/peer_requests.rs replies once no write is in flight
+//!  handle_notice                    raft/resignation.rs        forgets the leader
 //!   handle_inbound_closed           raft/timers.rs             schedules an early election
-//!  wait_for_forwarded_requests      consensus/peer_requests.rs delays the reply until they end
 //!
 //! [the link's thread again, on the former leader]
-//! handle_request_vote_reply         consensus/link_protocol.rs gets the reply
-//!  handle_request_vote_reply        raft/election.rs           does not count it as a vote
-//!   handle_reply                    raft/resignation.rs        notes the follower's answer
+//! handle_notice_reply               consensus/link_protocol.rs gets the reply
+//!  handle_notice_reply              raft/resignation.rs        notes the follower's answer
 //!
 //! [the thread `raft`, on a follower]
 //! tick                              raft/timers.rs             finds that the election is due
@@ -82,9 +79,6 @@
 //! In the first two cases, the leader also waits until it has answered its own clients.
 //!
 //! # Limits
-//!
-//! A notice looks like any other pre-vote. So a follower whose forwarded write hangs on a dead
-//! connection also delays its pre-vote for that former leader, until the connection times out.
 //!
 //! All duties share one timeout. If it expires, a write that is still under way ends as it would
 //! after a crash. An acknowledged write is not at risk: it is already on a majority of the disks.

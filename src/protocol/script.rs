@@ -2,7 +2,7 @@
 //!
 //! The interpreter, the node and Raft mode pass these types to each other. A Raft leader may run a
 //! follower's script, so a call says in which format its client expects the reply.
-//! [`crate::consensus::clients::forward_script`] encodes calls and outcomes for that exchange.
+//! [`crate::consensus::clients::forward_script`] describes that exchange.
 
 use super::ReplyFormat;
 use crate::base::error::Result;

@@ -14,7 +14,7 @@ use crate::consensus::departure::Duty;
 use crate::consensus::state_machine::evaluate::OPEN_ENTRY_BYTES_MAX;
 use crate::consensus::state_machine::request::AtomicRequest;
 use crate::peers::messages::raft_messages::ForwardReply;
-use crate::raft::resignation::{HUNG_AFTER_MS, QUIET_AFTER_REPLY_MS};
+use crate::raft::resignation::HUNG_AFTER_MS;
 use crate::raft::{Replica, RequestVoteReply};
 
 /// Returns a leader, and its links to nodes 2 and 3, which both have its whole log.
@@ -64,11 +64,16 @@ fn resigned_leader_of_five() -> Replica {
     replica
 }
 
-/// Has `voter` grant the replica's next pre-vote, vote or notice.
+/// Has `voter` grant the replica's next pre-vote or vote.
 fn grant_request(replica: &mut Replica, voter: NodeId) {
     let request = replica.next_request_vote(voter).expect("the replica has a request");
     let reply = RequestVoteReply { term: replica.term(), vote_granted: true };
     replica.handle_request_vote_reply(voter, &request, &reply);
+}
+
+fn answer_notice(replica: &mut Replica, follower: NodeId) {
+    replica.next_notice(follower).expect("the replica has a notice");
+    replica.handle_notice_reply(follower);
 }
 
 #[test]
@@ -173,7 +178,7 @@ fn a_resigned_leader_does_not_forward_a_write_behind_a_read_that_it_cannot_confi
     let mut batch = leader.consensus.new_batch();
     prepare_linearizable_read(&mut batch).expect("the node is the leader");
     assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
-    link_to_2.grant_vote();
+    link_to_2.turn_away();
     follow_node_2(&leader);
 
     let client = TestClient::spawn(&leader, move |_| batch.write(&set_request(b"k")).map(|_| ()));
@@ -205,38 +210,34 @@ fn a_resigned_leader_stays_until_every_follower_has_turned_away() {
     follow_node_2(&leader);
     assert_eq!(advance(&leader), Some(Duty::RefuseWrites(vec!["localhost:3".into()])));
 
-    link_to_3.grant_vote();
+    link_to_3.turn_away();
     wait_for("the end of the departure", || advance(&leader).is_none().then_some(()));
 }
 
 #[test]
 fn a_resigned_leader_gives_up_on_a_silent_follower_only_if_a_majority_has_turned_away() {
     let mut replica = resigned_leader_of_five();
-    grant_request(&mut replica, 2);
-    grant_request(&mut replica, 3);
+    answer_notice(&mut replica, 2);
+    answer_notice(&mut replica, 3);
 
     replica.set_time(HUNG_AFTER_MS);
     assert_eq!(replica.followers_still_forwarding(), [4, 5]);
 
-    grant_request(&mut replica, 4);
-    assert_eq!(replica.followers_still_forwarding(), [4], "node 4 has only just replied");
+    answer_notice(&mut replica, 4);
+    assert_eq!(replica.followers_still_forwarding(), []);
 }
 
-/// Node 4 runs an earlier release, and has replied to the notice in the middle of a large write.
 /// Node 5 is holding back its reply until its own large write is answered.
 #[test]
 fn a_resigned_leader_stays_while_a_request_is_arriving() {
     let mut replica = resigned_leader_of_five();
     for follower in [2, 3, 4] {
-        grant_request(&mut replica, follower);
+        answer_notice(&mut replica, follower);
     }
 
     replica.set_time(HUNG_AFTER_MS);
-    replica.record_contact(4);
     replica.record_contact(5);
-    assert_eq!(replica.followers_still_forwarding(), [4, 5]);
 
-    replica.set_time(HUNG_AFTER_MS + QUIET_AFTER_REPLY_MS);
     assert_eq!(replica.followers_still_forwarding(), [5]);
 }
 
@@ -252,7 +253,7 @@ fn a_resigned_leader_tells_its_followers_and_never_campaigns() {
         // A notice that is lost is sent again.
         link.receive();
         link.break_and_reconnect();
-        link.grant_vote();
+        link.turn_away();
     }
     leader.let_election_timer_expire();
 
@@ -271,14 +272,14 @@ fn a_follower_replies_to_the_notice_only_when_its_forwarded_write_is_answered() 
         TestClient::spawn(&follower, |consensus| consensus.new_batch().write(&set_request(b"k")));
     link.receive();
 
-    let notice = RequestVote { term: 3, kind: VoteKind::PreVote, last_log: LOG_START };
+    let notice = PeerRequest::Resign { term: 2 };
 
     // The follower turns away at once, but cannot say so while its write is in flight.
-    assert!(follower.request(2, PeerRequest::Vote(notice)).is_err());
+    assert!(follower.request(2, notice.clone()).is_err());
     assert_eq!(driver.known_leader(), None);
 
     link.report_appended(2);
-    follower.request(2, PeerRequest::Vote(notice)).expect("the follower replies");
+    follower.request(2, notice).expect("the follower replies");
 }
 
 /// A follower gets the entry that removes its leader while it is forwarding a write to that leader.
@@ -384,7 +385,7 @@ fn a_leader_that_removes_itself_answers_earlier_writes_refuses_later_ones_and_re
     }
     finish(&leader, batch).result().expect("the earlier write is committed");
     for link in &mut links {
-        link.grant_vote();
+        link.turn_away();
     }
 }
 

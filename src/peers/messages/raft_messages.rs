@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `PEER APPEND term prev_index prev_term commit round confirmed entries` | see below |
 //! | `PEER VOTE term is_pre_vote last_index last_term` | `[term, vote_granted]` |
+//! | `PEER RESIGN term` | `[]` |
 //! | `PEER INSTALL index term members` | `[]` |
 //! | `PEER FORWARD wants_read proposals` | see below |
 //! | `PEER REMOVE node_id` | like a FORWARD with one proposal |

@@ -40,6 +40,8 @@ pub enum Command {
     Campaign { candidate: NodeName, voters: Vec<NodeName> },
     /// Makes the leader resign, as it does when it is stopped.
     Resign(NodeName),
+    /// Delivers the notice of a leader that has resigned to each follower, and the reply.
+    Notify { leader: NodeName, followers: Vec<NodeName> },
 
     /// Delivers one AppendEntries with at most `max` entries to each follower, and the reply.
     Append {

@@ -32,6 +32,17 @@ impl ScriptRunner {
         }
     }
 
+    pub(super) fn notify(&mut self, leader: NodeName, followers: &[NodeName]) {
+        for &follower in followers {
+            let term = self.cluster.node_mut(leader.0).next_notice(follower.0).expect("a notice");
+            self.cluster.node_mut(follower.0).handle_notice(leader.0, term);
+            self.cluster.node_mut(leader.0).handle_notice_reply(follower.0);
+
+            self.print_event(format!("{leader} -> {follower} Resign term={term}"));
+            self.print_changes();
+        }
+    }
+
     /// Returns whether the candidate had a request for this voter.
     fn try_request_vote(&mut self, candidate: NodeName, voter: NodeName) -> bool {
         let Some((request, reply)) = self.cluster.try_request_vote(candidate.0, voter.0) else {

@@ -114,6 +114,7 @@ impl ScriptRunner {
             Command::RequestVote { candidate, voters } => self.request_votes(*candidate, voters),
             Command::Campaign { candidate, voters } => self.campaign(*candidate, voters),
             Command::Resign(leader) => cluster.node_mut(leader.0).resign(),
+            Command::Notify { leader, followers } => self.notify(*leader, followers),
 
             Command::Append { leader, followers, max } => {
                 for follower in followers {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
 use kvstore::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
+use kvstore::types::Term;
 
 use super::cluster::{Cluster, NEVER};
 use super::faults::Disconnect;
@@ -38,6 +39,8 @@ pub enum Message {
 pub enum Request {
     Append(AppendEntries),
     Vote(RequestVote),
+    /// The notice of a leader that has resigned from this term.
+    Notice(Term),
     /// Requests of a follower's clients, for the leader.
     Forward(PeerRequest),
     /// One step of a state transfer.
@@ -51,6 +54,7 @@ pub enum Request {
 pub enum Reply {
     Append(AppendEntriesReply),
     Vote(RequestVoteReply),
+    TurnedAway,
     Forward(PeerReply),
     Transfer(Vec<PeerReply>),
     /// Not a real reply: the requester notices that its connection has closed.
@@ -162,8 +166,10 @@ impl Cluster {
 
         // Raft's own requests are idempotent. A forwarded write is not, and a real node never sends
         // one twice.
-        let is_idempotent =
-            matches!(message, Message::Request(_, Request::Append(_) | Request::Vote(_)));
+        let is_idempotent = matches!(
+            message,
+            Message::Request(_, Request::Append(_) | Request::Vote(_) | Request::Notice(_))
+        );
         if is_idempotent && net.one_in(quality.messages_per_duplicate) {
             net.count(Event::MessageDuplicated);
             let delay_ms = net.below(5_000);
@@ -200,7 +206,10 @@ impl Cluster {
 
         let is_raft_request = matches!(
             message,
-            Message::Request(_, Request::Append(_) | Request::Vote(_) | Request::Transfer(_))
+            Message::Request(
+                _,
+                Request::Append(_) | Request::Vote(_) | Request::Notice(_) | Request::Transfer(_)
+            )
         );
         match message {
             Message::Request(exchange, request) => self.handle_request(exchange, request),

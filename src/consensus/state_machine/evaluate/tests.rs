@@ -407,6 +407,7 @@ fn put_if_unchanged(watched_version: Option<Version>) -> AtomicRequest<'static> 
         watched: vec![(KEY, watched_version)],
         mutations: vec![PUT_1],
         wants_results: true,
+        spares_other_databases: false,
     }
 }
 
@@ -559,7 +560,7 @@ fn a_reelected_leader_does_not_evaluate_against_entries_that_were_overwritten() 
 #[test]
 fn a_flushdb_is_aborted_wherever_the_key_of_another_database_is() {
     let mut flushdb = request_of(&[Mutation::FlushAll]);
-    flushdb.spare_other_databases();
+    flushdb.spares_other_databases = true;
     let other_key = stored_key(1, KEY);
 
     let mut leader = Leader::new();
@@ -582,7 +583,7 @@ fn a_flushdb_is_aborted_wherever_the_key_of_another_database_is() {
 #[test]
 fn a_flushdb_is_not_aborted_by_a_key_that_was_set_and_deleted_again() {
     let mut flushdb = request_of(&[Mutation::FlushAll]);
-    flushdb.spare_other_databases();
+    flushdb.spares_other_databases = true;
     let other_key = stored_key(1, KEY);
 
     for is_set_in_earlier_entry in [false, true] {

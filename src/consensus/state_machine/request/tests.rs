@@ -1,5 +1,5 @@
 //! The wire format of proposals. Nodes of different releases share a cluster during a rolling
-//! upgrade, so the golden bytes must never change.
+//! upgrade, so a change to the golden bytes needs a new version of the protocol.
 
 use super::*;
 use crate::base::random::Random;
@@ -46,13 +46,13 @@ fn transaction() -> AtomicRequest<'static> {
     mutations.push(Mutation::FlushAll);
 
     let watched = vec![(&b"w"[..], Some(Version { time: 5, origin: 7 })), (b"n", None)];
-    AtomicRequest { watched, mutations, wants_results: true }
+    AtomicRequest { watched, mutations, wants_results: true, spares_other_databases: true }
 }
 
 /// Encodes the requests as one proposal, and checks that `AtomicRequest::len` predicts its size.
 fn encode(requests: &[AtomicRequest]) -> Vec<u8> {
     let mut proposal = Proposal::default();
-    let mut expected_len = LEN_BYTES;
+    let mut expected_len = LEN_BYTES + 1;
     for request in requests {
         proposal.push(request);
         expected_len += request.len();
@@ -68,7 +68,8 @@ fn decodes_to_valid_requests(bytes: &[u8]) -> bool {
         return false;
     };
 
-    for requests in &proposals {
+    for content in &proposals {
+        let ProposalContent::Requests(requests) = content else { continue };
         assert!(!requests.is_empty());
         for mutation in requests.iter().flat_map(|request| &request.mutations) {
             if let Some(operation) = mutation.operation() {
@@ -89,11 +90,12 @@ fn a_proposal_encodes_to_its_golden_bytes() {
         watched: vec![(b"w", Some(Version { time: 5, origin: 7 }))],
         mutations: vec![Mutation::Key(Operation { key: b"bc", action: Action::IncrBy(-1) })],
         wants_results: true,
+        spares_other_databases: false,
     };
 
     #[rustfmt::skip]
     let golden = [
-        84, 0, 0, 0, // the length
+        85, 0, 0, 0, 0, // the length and the kind
         0, 0, 0, 0, 0, 1, 0, 0, 0, // first request: no watched keys, one operation
         0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, b'a', b'1', b'2',
         1, 1, 0, 0, 0, // second request: wants results, one watched key
@@ -105,34 +107,36 @@ fn a_proposal_encodes_to_its_golden_bytes() {
 }
 
 #[test]
-fn a_flush_is_encoded_as_a_delete_of_the_empty_key() {
-    let requests = [request_of(vec![Mutation::FlushAll])];
+fn a_script_encodes_to_its_golden_bytes() {
+    let format = ReplyFormat::Resp3;
+    let call =
+        ScriptCall { source: b"x", keys: vec![b"K"], arguments: vec![b""], database: 7, format };
 
     #[rustfmt::skip]
     let golden = [
-        29, 0, 0, 0, // the length
-        0, 0, 0, 0, 0, 1, 0, 0, 0, // no watched keys, one operation
-        1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+        25, 0, 0, 0, 1, // the length and the kind
+        7, 3, 1, 0, 0, 0, b'x', // the database, the format and the source
+        1, 0, 0, 0, 1, 0, 0, 0, b'K', // one key
+        1, 0, 0, 0, 0, 0, 0, 0, // one empty argument
     ];
-    assert_eq!(encode(&requests), golden);
-    assert_eq!(decode_proposals(&golden).expect("the proposal is valid"), [requests]);
+    assert_eq!(Proposal::of_script(&call).bytes(), golden);
+    assert_eq!(decode_proposals(&golden).expect("valid"), [ProposalContent::Script(call)]);
+
+    for len in 1..golden.len() {
+        assert!(decode_proposals(&golden[..len]).is_err(), "{len} bytes");
+    }
 }
 
-/// A leader of version 0.5 takes this marker for a watched key that is unchanged. The marker of a
-/// script has its golden bytes in `clients::forward_script`.
 #[test]
-fn the_marker_of_a_flushdb_encodes_to_its_golden_bytes() {
+fn a_flushdb_encodes_to_its_golden_bytes() {
     let mut request = request_of(vec![Mutation::FlushAll]);
-    request.wants_results = true;
-    request.spare_other_databases();
+    request.spares_other_databases = true;
 
     #[rustfmt::skip]
     let golden = [
-        49, 0, 0, 0, // the length
-        1, 1, 0, 0, 0, // wants results, one watched key
-        0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // the marker
-        1, 0, 0, 0, // one operation
-        1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+        30, 0, 0, 0, 0, // the length and the kind
+        2, 0, 0, 0, 0, 1, 0, 0, 0, // the flag, no watched keys, one operation
+        255, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(encode(&[request]), golden);
 }
@@ -163,7 +167,8 @@ fn each_action_encodes_to_its_golden_codes() {
 #[test]
 fn proposals_round_trip() {
     let bytes = two_proposals();
-    let expected = [vec![small_put(), transaction()], vec![small_put()]];
+    let expected =
+        [vec![small_put(), transaction()], vec![small_put()]].map(ProposalContent::Requests);
     assert_eq!(decode_proposals(&bytes).expect("the proposals are valid"), expected);
 }
 

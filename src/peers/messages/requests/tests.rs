@@ -86,6 +86,8 @@ fn raft_requests_keep_their_bytes() {
     let vote = RequestVote { term: 4, kind: VoteKind::PreVote, last_log: entry };
     assert_request_bytes(PeerRequest::Vote(vote), "PEER VOTE 4 1 7 3");
 
+    assert_request_bytes(PeerRequest::Resign { term: 4 }, "PEER RESIGN 4");
+
     let install = PeerRequest::Install { base: entry, members: b"members".into() };
     assert_request_bytes(install, "PEER INSTALL 7 3 members");
 
@@ -138,6 +140,7 @@ fn raft_replies_keep_their_bytes() {
     let vote = PeerReply::Vote(RequestVoteReply { term: 4, vote_granted: true });
     assert_reply_bytes("PEER VOTE 4 1 7 3", vote, "*2\r\n:4\r\n:1\r\n");
 
+    assert_reply_bytes("PEER RESIGN 4", PeerReply::TurnedAway, "*0\r\n");
     assert_reply_bytes("PEER INSTALL 7 3 members", PeerReply::Installed, "*0\r\n");
 
     let forwarded = PeerReply::Forward(ForwardReply {
