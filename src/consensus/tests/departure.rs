@@ -224,7 +224,7 @@ fn a_resigned_leader_gives_up_on_a_silent_follower_only_if_a_majority_has_turned
     assert_eq!(replica.followers_still_forwarding(), [4, 5]);
 
     answer_notice(&mut replica, 4);
-    assert_eq!(replica.followers_still_forwarding(), []);
+    assert!(replica.followers_still_forwarding().is_empty());
 }
 
 /// Node 5 is holding back its reply until its own large write is answered.
