@@ -37,6 +37,8 @@ const STATE_MACHINE_IMPORTS: &[&str] = &[
     "crate::base::hasher::KeyHashBuilder",
     "crate::command::operation",
     "crate::command::validate_operation",
+    "crate::protocol::ReplyFormat",
+    "crate::protocol::script",
     "crate::consensus::state_machine",
     "crate::peers::anti_entropy",
     "crate::peers::link::batch_size",

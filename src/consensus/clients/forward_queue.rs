@@ -446,7 +446,7 @@ mod tests {
         let PeerRequest::Forward { proposals, .. } = batch.request() else {
             panic!("expected PEER FORWARD");
         };
-        assert_eq!(proposals.len(), 2 * (4 + 31), "two of the three writes are sent");
+        assert_eq!(proposals.len(), 2 * (5 + 31), "two of the three writes are sent");
 
         batch.handle_reply(appended_reply(2)).expect("valid reply");
         assert!(matches!(queue.cancel(&replied), LeaderOutcome::Appended { .. }));

@@ -60,7 +60,7 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) const REPLY_BYTES_MAX: u64 = BODY_BYTES_MAX + REPLY_OVERHEAD_BYTES;
 
 const UPGRADE_ADVICE: &str = "stop all nodes, and start them with one release. Export the data \
-    first if they have no --data-dir: see 'Upgrades' in the manual";
+    first if they have no --data-dir: see the manual's page 'Operations'";
 
 /// Who makes a proof.
 #[derive(Clone, Copy)]

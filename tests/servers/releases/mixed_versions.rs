@@ -31,7 +31,7 @@ fn a_node_that_is_upgraded_alone_is_refused_and_no_side_forgets_the_other() {
 
     replace(&mut nodes[2..], binary());
     wait_for_peer_row(&nodes[2], nodes[0].port, PEER_IS_OLD);
-    wait_until_not_ready(&nodes[2], "'Upgrades' in the manual");
+    wait_until_not_ready(&nodes[2], "To upgrade, stop all nodes");
     nodes[2].wait_for_log(DIALED_BY_OLD);
     wait_for_peer_row(&nodes[0], nodes[2].port, DIALED_BY_OLD);
 
@@ -60,7 +60,7 @@ fn an_in_memory_node_that_is_upgraded_alone_is_not_ready() {
 
         replace(&mut nodes[upgraded..=upgraded], binary());
 
-        wait_until_not_ready(&nodes[upgraded], "'Upgrades' in the manual");
+        wait_until_not_ready(&nodes[upgraded], "To upgrade, stop all nodes");
         assert_eq!(query(&nodes[1 - upgraded], "DBSIZE"), keys.len().to_string());
     }
 }
