@@ -25,6 +25,11 @@ use crate::peers::messages::requests::{PeerReply, PeerRequest};
 /// - After any error, including one that the protocol has returned, it calls
 ///   [`Self::on_disconnect`], and the connection is not used again.
 pub trait LinkProtocol {
+    /// Returns whether the next HELLO [ends a sync](Hello::ends_sync).
+    fn ends_sync(&self) -> bool {
+        false
+    }
+
     /// Called with this node's own HELLO, just before it is sent.
     fn before_hello(&mut self, _now_ms: u64, _own: &Hello) {}
 

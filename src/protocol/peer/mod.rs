@@ -46,11 +46,12 @@ const CHECKSUM_BYTES: usize = 8;
 pub(crate) const REPLY_OVERHEAD_BYTES: u64 = 64;
 
 /// The words for the causes of an error. Any cause that is not listed is sent as [`OTHER_CAUSE`].
-const CAUSES: [(Cause, &str); 9] = [
+const CAUSES: [(Cause, &str); 10] = [
     (Cause::ClockSkew, "CLOCKSKEW"),
     (Cause::FullDisk, "FULLDISK"),
     (Cause::HungUp, "CLOSING"),
     (Cause::NeedsPassword, "NEEDSPASSWORD"),
+    (Cause::OtherOccupant, "OTHERGROUP"),
     (Cause::OtherVersion, "VERSION"),
     (Cause::PartitionedByPeer, "PARTITIONED"),
     (Cause::PeerFailure, "FAILURE"),

@@ -17,9 +17,9 @@
 //! | 7. A keeps polling between anti-entropy rounds. Once B answers, a round starts at once, and sends the values that were left out. | `Link::set_peer_disk` |
 //!
 //! Three things follow for other code. After step 2, B answers A's anti-entropy requests without
-//! the usual fsync, so that A can find the deletes that B lacks. B does not count such a round as
-//! an initial sync ([`crate::peers::link::inbound`]). And a graceful stop of A waits only until B
-//! has replied to every batch, since no acknowledgement will come.
+//! the usual fsync, so that A can find the deletes that B lacks. A does not announce such a round
+//! as the end of a sync. And a graceful stop of A waits only until B has replied to every batch,
+//! since no acknowledgement will come.
 //!
 //! # Limitations
 //!

@@ -16,6 +16,7 @@ use crate::durability::tests::disk_model::Faults;
 use crate::node::peer_requests::PeerSession;
 use crate::peers::link::protocol::{LinkProtocol, ProtocolStep, SyncState};
 use crate::peers::link::status::FULL_DISK;
+use crate::peers::messages::hello::{Hello, Standing};
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::protocol::resp::client::Response;
 use crate::protocol::{ReplyEncoder, ReplyFormat};
@@ -205,6 +206,28 @@ fn a_link_stops_reporting_a_full_disk_before_it_sends_the_missing_values() {
 
     assert_eq!(pair.link.sync_state(), SyncState::CatchingUp);
     assert!(!pair.receiver.has_value("key0"));
+}
+
+#[test]
+fn only_a_round_of_a_complete_node_that_has_sent_the_values_ends_a_sync() {
+    for (standing, is_disk_full, expected) in [
+        (Standing::Complete, false, true),
+        (Standing::Complete, true, false),
+        (Standing::Searching, false, false),
+    ] {
+        let mut pair = Pair::connect();
+        pair.link.before_hello(0, &Hello { standing, ..Hello::default() });
+        if is_disk_full {
+            fill_disk(&pair.receiver);
+        }
+
+        while ![SyncState::Live, REFUSED].contains(&pair.link.sync_state()) {
+            assert!(!pair.link.ends_sync(), "the round has not finished");
+            pair.step().expect("the link stays connected");
+        }
+
+        assert_eq!(pair.link.ends_sync(), expected, "{standing:?}, full disk: {is_disk_full}");
+    }
 }
 
 /// A poll before every batch would halve the speed of the deletes.

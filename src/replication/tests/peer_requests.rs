@@ -8,7 +8,6 @@ use super::{START_MS, TestNode, durable_hello_from};
 use crate::base::types::timestamp_from_millis;
 use crate::config::FsyncPolicy;
 use crate::durability::tests::disk_model::Faults;
-use crate::node::peer_requests::PeerSession;
 use crate::peers::anti_entropy::version_list::BucketCursor;
 use crate::peers::handshake::accept_hello;
 use crate::peers::link::inbound::tests::NoSocket;
@@ -218,30 +217,24 @@ fn a_full_disk_acknowledges_no_batch_whose_values_it_has_left_out() {
     assert!(!node.has_value("k"));
 }
 
-/// The peer sends a full disk only deletes, so the end of its round does not mean a full copy.
+/// A link also repeats its HELLO before a round, and after one that has left out the values.
 #[test]
-fn a_round_on_a_full_disk_does_not_end_a_bootstrap() {
+fn only_a_hello_that_says_so_ends_a_bootstrap() {
     let node = DurableNode::new(FsyncPolicy::Always);
     let manager = &node.replication.manager;
-    let hello = durable_hello_from(PEER);
     let socket = Arc::new(NoSocket);
-    let shake_hands = || {
-        let mut connection = None;
+    let mut connection = None;
+    let mut shake_hands = |ends_sync| {
+        let mut hello = durable_hello_from(PEER);
+        hello.ends_sync = ends_sync;
         accept_hello(manager.clone(), &hello, Some(socket.clone()), &mut connection).unwrap();
-        PeerSession::after_handshake(connection.expect("the handshake succeeds"))
     };
-    let session = &mut shake_hands();
-    node.serve_peer(session, batch_with_value("k")).unwrap();
-    node.disk.set_faults(Faults { free_bytes: Some(0), ..Faults::default() });
-    node.serve_client("SET filler v").expect_err("the disk is full");
 
-    node.serve_peer(session, POLL).expect_err("the disk is full");
-
-    // A sender ends each round with a new handshake.
-    let _after_round = shake_hands();
+    shake_hands(false);
+    shake_hands(false);
     assert!(manager.bootstrap.is_needed());
 
-    let _after_round_without_refusal = shake_hands();
+    shake_hands(true);
     assert!(!manager.bootstrap.is_needed());
 }
 

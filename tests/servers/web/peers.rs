@@ -2,11 +2,16 @@
 //! heals the link to a peer. `/nodes/<id>/…` forwards a request to a peer, and gives the client no
 //! right that it would not have there.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use kvstore::config::KEY_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::requests::{CREDENTIALS, etag_of};
-use crate::common::{FAULT_INJECTION, MIB, Node, Server, assert_like, http, listen_on, wait_until};
+use crate::common::{
+    FAULT_INJECTION, MIB, Node, RawConnection, Server, assert_like, http, listen_on, wait_until,
+};
 
 #[test]
 fn links_can_be_listed_partitioned_and_healed() {
@@ -211,13 +216,28 @@ fn check_what_is_not_forwarded(pair: &ProxyPair) {
     assert_like(pair.forward("GET /keys/long").summary(), "502 …ask the node directly…");
 }
 
-/// The member must be down. A write that reaches its port may have been executed there.
+/// The member must be down. A write that is sent after the opening may have been executed.
 fn check_write_without_a_response(pair: &ProxyPair) {
     assert_like(pair.forward("PUT /keys/k 1").summary(), "502 the request to … failed: …");
 
-    listen_on(pair.member.port, drop);
+    // The other node knows the password too, so it can answer MEET and PROVE for the mock.
+    let node_port = pair.proxy.port;
+    listen_on(pair.member.port, move |mut dialer| {
+        let mut node = RawConnection::connect(node_port).stream;
+        for _ in 0..2 {
+            pass_one_message(&dialer, &mut node);
+            pass_one_message(&node, &mut dialer);
+        }
+    });
     assert_like(pair.forward("PUT /keys/k 1").summary(), "500 outcome unknown…");
     assert_eq!(pair.forward("GET /keys/k").status, 502);
+}
+
+/// Passes on a short message, which arrives in one piece.
+fn pass_one_message(mut from: &TcpStream, to: &mut TcpStream) {
+    let mut message = [0; 1_024];
+    let len = from.read(&mut message).expect("read a message");
+    to.write_all(&message[..len]).expect("pass it on");
 }
 
 /// Two linked nodes with a password. The test reaches `member` through `proxy`.
