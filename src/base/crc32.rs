@@ -12,14 +12,12 @@
 //! remainder is called the *register*. Its bits are reversed: the highest bit is the coefficient of
 //! x^0, so shifting right multiplies by x.
 //!
-//! Clients wait while the log computes checksums, so [`crc32`] uses lookup tables to process eight
-//! bytes per step, which is about four times as fast as one byte per step. The technique is called
-//! *slicing-by-8* (Kounavis and Berry, "A Systematic Approach to Building High Performance
-//! Software-based CRC Generators", 2005).
+//! Clients wait while the log and the links compute checksums, so [`crc32`] uses lookup tables to
+//! process 16 bytes per step. The technique is called *slicing*
+//! (Kounavis and Berry, "A Systematic Approach to Building High Performance Software-based CRC
+//! Generators", 2005).
 
 use std::ops::Range;
-
-use crate::base::numbers::u64_at;
 
 /// The polynomial of IEEE 802.3, with its bits reversed and without its x^32 term.
 const POLYNOMIAL: u32 = 0xEDB8_8320;
@@ -32,8 +30,11 @@ const BLOCK_BYTES: usize = 1024;
 /// The start of the line that [`with_checksum_line`] appends.
 pub const CHECKSUM_LINE_PREFIX: &str = "crc32 ";
 
+/// How many bytes [`crc32`] processes in one step.
+const STEP_BYTES: usize = 16;
+
 /// `TABLES[k][b]` is what the byte `b` contributes to the register if `k` more bytes follow it.
-static TABLES: [[u32; 256]; 8] = build_tables();
+static TABLES: [[u32; 256]; STEP_BYTES] = build_tables();
 
 /// Returns the checksum of `bytes`, continuing from the checksum `initial`, as zlib's `crc32` does.
 ///
@@ -42,13 +43,15 @@ pub fn crc32(initial: u32, bytes: &[u8]) -> u32 {
     // The standard inverts the register before and after, so that leading zeros affect the result.
     let mut register = !initial;
 
-    let (chunks, remainder) = bytes.as_chunks::<8>();
+    let (chunks, remainder) = bytes.as_chunks::<STEP_BYTES>();
     for chunk in chunks {
-        let word = u64_at(chunk, 0) ^ u64::from(register);
+        let word = u128::from_le_bytes(*chunk) ^ u128::from(register);
         register = 0;
-        for index in 0..8 {
+
+        // Only the first four bytes have to wait for the previous step, so they come last.
+        for index in (0..STEP_BYTES).rev() {
             let byte = (word >> (8 * index)) as u8;
-            register ^= TABLES[7 - index][usize::from(byte)];
+            register ^= TABLES[STEP_BYTES - 1 - index][usize::from(byte)];
         }
     }
 
@@ -66,15 +69,15 @@ pub fn with_checksum_line(text: String) -> String {
 }
 
 /// Computes [`TABLES`] at compile time, where `for` loops are not available.
-const fn build_tables() -> [[u32; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
+const fn build_tables() -> [[u32; 256]; STEP_BYTES] {
+    let mut tables = [[0; 256]; STEP_BYTES];
 
     let mut byte = 0;
     while byte < 256 {
         // Each table's entry is the previous table's entry, shifted past eight more bits.
         let mut register = byte as u32;
         let mut table = 0;
-        while table < 8 {
+        while table < STEP_BYTES {
             let mut bit = 0;
             while bit < 8 {
                 register = multiply_by_x(register);
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn slicing_by_8_matches_the_bitwise_algorithm() {
+    fn slicing_matches_the_bitwise_algorithm() {
         let bytes: Vec<u8> = (0..100u32).map(|i| (i * 37 % 251) as u8).collect();
 
         for initial in [0, 0x1234_5678] {
