@@ -10,7 +10,7 @@ use std::process::Command;
 use crate::common::released::previous_release;
 use crate::common::{
     FAST_ELECTIONS, Node, PASSWORD, RaftCluster, assert_has, assert_ok, binary, client, export,
-    kvstore, put_all, query, replication_number, run, start_linked, wait_for_field,
+    kvstore, poll, put_all, query, replication_number, run, start_linked, wait_for_field,
     wait_for_peer_row, wait_for_reply, wait_until, wait_until_linked, wait_until_not_ready,
 };
 
@@ -204,7 +204,7 @@ fn write_and_delete_keys(nodes: &[Node], prefix: &str) -> Vec<String> {
         let mut deleter = client(&nodes[(writer + 1) % nodes.len()]);
         for pair in keys.chunks(2) {
             remaining.push(pair[0].clone());
-            deleter.delete(&pair[1]).expect("delete the key");
+            poll("a delete is acknowledged", || deleter.delete(&pair[1]).ok());
         }
         wait_for_count(nodes, &keys, KEYS_PER_NODE / 2);
     }
