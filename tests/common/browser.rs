@@ -215,12 +215,17 @@ impl Browser {
     pub fn type_into(&self, selector: &str, text: &str) {
         let element_id = self.find_element(selector);
         self.call("POST", &format!("/element/{element_id}/clear"), &json!({}));
-        self.perform(selector, "value", &json!({ "text": text }));
+        self.press_keys(selector, text);
     }
 
     /// Presses the Enter key in an element.
     pub fn press_enter(&self, selector: &str) {
-        self.perform(selector, "value", &json!({ "text": ENTER_KEY }));
+        self.press_keys(selector, ENTER_KEY);
+    }
+
+    /// Moves the focus to an element, and presses a key for each character of `keys`.
+    pub fn press_keys(&self, selector: &str, keys: &str) {
+        self.perform(selector, "value", &json!({ "text": keys }));
     }
 
     /// Clicks a button of the key editor, and waits until the editor shows `message`.
@@ -307,6 +312,23 @@ impl Browser {
              return observer.takeRecords().map(record => record.target.textContent);",
         );
         assert_eq!(rewritten, json!([]));
+    }
+
+    /// Asserts that all visible text has a contrast of at least 4.5:1, in the dark theme and in the
+    /// light one. This replaces any other emulated preference with that for reduced motion.
+    #[track_caller]
+    pub fn assert_all_text_is_readable(&self) {
+        let script = concat!(include_str!("contrast.js"), "return findFaintTextsInAnyTerm();");
+
+        let faint_texts = ["dark", "light"].map(|theme| {
+            let features = json!([
+                { "name": "prefers-color-scheme", "value": theme },
+                { "name": "prefers-reduced-motion", "value": "reduce" },
+            ]);
+            self.devtools("Emulation.setEmulatedMedia", &json!({ "features": features }));
+            self.run(script)
+        });
+        assert_eq!(faint_texts, [json!([]), json!([])], "in the dark theme, and in the light one");
     }
 
     /// Returns the errors that the console has logged since the last call. A failed HTTP request

@@ -11,35 +11,34 @@
 //! ```
 //!
 //! The number alone does not say which branch it is from. So a stored value also names the attempt
-//! that wrote it, as in `44#57`, and the client remembers which value each attempt had read. That
-//! gives the exact ancestors of any stored value, including those whose outcome was unknown.
+//! that wrote it, and the client remembers which value each attempt had read. That gives the exact
+//! ancestors of any stored value, including those whose outcome was unknown. In `44#57@5f0c93ab`,
+//! the count is 44, the attempt is 57, and the rest identifies this run of the demo. Any other
+//! value, such as one that an earlier run has saved, begins a new history at its own count.
 //!
 //! Branches never merge. The count is therefore taken from the best copy that any node has: at
 //! least that many increments are lost, whichever copy wins. Once the nodes agree, the count is
 //! exact.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::workload::AttemptId;
+use super::workload::{AttemptId, RunId};
 
 /// A value of the counter in eventual mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TaggedCount {
     pub(super) count: u64,
-    /// `None` if the key is missing, or was written by another program.
+    /// `None` if the key is missing, or was not written by this run of the demo.
     pub(super) writer: Option<AttemptId>,
 }
 
 impl TaggedCount {
-    /// Parses a stored value. Anything that the demo has not written counts as zero.
-    pub(super) fn parse(value: &[u8]) -> Self {
-        if let Some((count, writer)) = String::from_utf8_lossy(value).split_once('#')
-            && let Ok(count) = count.parse()
-            && let Ok(writer) = writer.parse()
-        {
-            return TaggedCount { count, writer: Some(writer) };
-        }
-        TaggedCount::default()
+    /// Parses a stored value. One that does not begin with a number counts as zero.
+    pub(super) fn parse(value: &[u8], run: RunId) -> Self {
+        let text = String::from_utf8_lossy(value);
+        let (count, tag) = text.split_once('#').unwrap_or((&text, ""));
+        let writer = tag.strip_suffix(&format!("@{run:08x}")).and_then(|id| id.parse().ok());
+        TaggedCount { count: count.parse().unwrap_or(0), writer }
     }
 
     /// Returns the value that `attempt` writes after it has read this one.
@@ -47,8 +46,8 @@ impl TaggedCount {
         TaggedCount { count: self.count.saturating_add(1), writer: Some(attempt) }
     }
 
-    pub(super) fn encode(self) -> String {
-        format!("{}#{}", self.count, self.writer.unwrap_or_default())
+    pub(super) fn encode(self, run: RunId) -> String {
+        format!("{}#{}@{run:08x}", self.count, self.writer.unwrap_or_default())
     }
 }
 
@@ -63,73 +62,94 @@ pub(super) struct Lineage {
 }
 
 struct CounterWrite {
-    /// The attempt whose value this one had read. It always has a lower id.
-    parent: Option<AttemptId>,
+    /// The value that this attempt had read. Its writer, if any, has a lower id.
+    read: TaggedCount,
+    is_acknowledged: bool,
     /// How many acknowledged increments the value includes.
     included: usize,
-    /// The count that this attempt had read.
-    read_count: u64,
+    /// How many increments with an unknown outcome it includes.
+    unknown_included: usize,
 }
 
-/// A node's copy was replaced by a value from another branch.
-pub(super) struct Overwrite {
-    /// The count from which both branches continued.
-    pub(super) fork_count: u64,
-    /// The acknowledged increments on the losing branch.
-    pub(super) dropped: usize,
+/// Why a node's copy no longer includes some of the increments that it had.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Overwrite {
+    /// The new value is from another branch. Both had continued from `fork_count`, and the losing
+    /// one had `dropped` acknowledged increments.
+    OtherBranch { fork_count: u64, dropped: usize },
+    /// Another client has written or deleted the counter.
+    OtherClient,
 }
 
 impl Lineage {
     /// Records that the node on `port` has acknowledged the increment of `read` by `attempt`.
     pub(super) fn record_acknowledged(&mut self, attempt: AttemptId, read: TaggedCount, port: u16) {
-        self.record_write(attempt, read).included += 1;
+        let write = self.record_write(attempt, read);
+        write.is_acknowledged = true;
+        write.included += 1;
         self.acknowledged += 1;
         self.copies.insert(port, read.incremented_by(attempt));
     }
 
     /// Records that `attempt` may or may not have stored its increment of `read`.
     pub(super) fn record_unknown(&mut self, attempt: AttemptId, read: TaggedCount) {
-        self.record_write(attempt, read);
+        self.record_write(attempt, read).unknown_included += 1;
     }
 
     fn record_write(&mut self, attempt: AttemptId, read: TaggedCount) -> &mut CounterWrite {
-        // Another program may have stored a value that names any attempt.
-        let parent = read.writer.filter(|writer| self.writes.contains_key(writer));
-        let included = self.included_in(read);
-        let write = CounterWrite { parent, included, read_count: read.count };
+        let write = CounterWrite {
+            read: self.verify(read),
+            is_acknowledged: false,
+            included: self.included_in(read),
+            unknown_included: self.unknown_included_in(read),
+        };
         self.writes.entry(attempt).or_insert(write)
     }
 
+    /// Returns the write that has stored `value`. A person who edits the count may leave the rest
+    /// of the value as it is, so the name of an attempt is not enough.
+    fn write_of(&self, value: TaggedCount) -> Option<&CounterWrite> {
+        let attempt = value.writer?;
+        self.writes.get(&attempt).filter(|write| write.read.incremented_by(attempt) == value)
+    }
+
+    /// Returns `value` without its writer, unless that attempt has really written it.
+    fn verify(&self, value: TaggedCount) -> TaggedCount {
+        match self.write_of(value) {
+            Some(_) => value,
+            None => TaggedCount { writer: None, ..value },
+        }
+    }
+
     /// Records that the node on `port` now has `new`. Returns `None` unless that has cost the node
-    /// a branch of the history.
+    /// a branch of the history, for a reason that the two values show.
     pub(super) fn replace_copy(&mut self, port: u16, new: TaggedCount) -> Option<Overwrite> {
+        let new = self.verify(new);
         let old = self.copies.insert(port, new)?;
-        let old_write = self.writes.get(&old.writer?)?;
-        if !self.writes.contains_key(&new.writer?) {
-            return None;
+        let included_before = self.write_of(old)?.included;
+        if new.writer.is_none() {
+            return Some(Overwrite::OtherClient);
         }
 
-        // Walk back along both branches until they meet. `None` sorts before every attempt.
-        let mut old_ancestor = old.writer;
-        let mut new_ancestor = new.writer;
-        let mut first_lost = None;
+        // Walk back along both branches until they meet. `None` sorts before every attempt. Two
+        // histories that began at different values never meet.
+        let mut old_ancestor = old;
+        let mut new_ancestor = new;
         while old_ancestor != new_ancestor {
-            if old_ancestor > new_ancestor {
-                first_lost = old_ancestor;
-                old_ancestor = self.writes[&old_ancestor?].parent;
+            if old_ancestor.writer > new_ancestor.writer {
+                old_ancestor = self.write_of(old_ancestor)?.read;
             } else {
-                new_ancestor = self.writes[&new_ancestor?].parent;
+                new_ancestor = self.write_of(new_ancestor)?.read;
             }
         }
 
-        // An ancestor of the old value is not on another branch.
-        if new_ancestor == new.writer {
+        let fork = old_ancestor;
+        let is_same_branch = fork == old || fork == new;
+        if is_same_branch {
             return None;
         }
-
-        let shared = old_ancestor.map_or(0, |ancestor| self.writes[&ancestor].included);
-        let fork_count = self.writes[&first_lost?].read_count;
-        Some(Overwrite { fork_count, dropped: old_write.included - shared })
+        let dropped = included_before - self.included_in(fork);
+        Some(Overwrite::OtherBranch { fork_count: fork.count, dropped })
     }
 
     /// Returns how many acknowledged increments are missing even from the best copy.
@@ -138,17 +158,37 @@ impl Lineage {
         self.acknowledged - best.unwrap_or(0)
     }
 
-    /// Returns how many acknowledged increments a stored value includes.
-    pub(super) fn included_in(&self, value: TaggedCount) -> usize {
-        let write = value.writer.and_then(|writer| self.writes.get(&writer));
-        write.map_or(0, |write| write.included)
+    /// Returns how many acknowledged increments no copy includes. The others that `count_lost`
+    /// counts are still on some node, until the copies meet.
+    pub(super) fn count_gone(&self) -> usize {
+        let mut branches: BTreeSet<AttemptId> =
+            self.copies.values().filter_map(|copy| copy.writer).collect();
+
+        // Walk back from the latest write. Once a single branch is left, its total is known.
+        let mut surviving = 0;
+        while let Some(attempt) = branches.pop_last() {
+            let write = &self.writes[&attempt];
+            if branches.is_empty() {
+                surviving += write.included;
+                break;
+            }
+
+            if write.is_acknowledged {
+                surviving += 1;
+            }
+            branches.extend(write.read.writer);
+        }
+        self.acknowledged - surviving
     }
 
-    /// Returns how many increments with an unknown outcome a stored value includes. Each step of
-    /// its count is an increment, which is either acknowledged or one of these.
+    /// Returns how many acknowledged increments a stored value includes.
+    pub(super) fn included_in(&self, value: TaggedCount) -> usize {
+        self.write_of(value).map_or(0, |write| write.included)
+    }
+
+    /// Returns how many increments with an unknown outcome a stored value includes.
     pub(super) fn unknown_included_in(&self, value: TaggedCount) -> usize {
-        let count = usize::try_from(value.count).unwrap_or(usize::MAX);
-        count.saturating_sub(self.included_in(value))
+        self.write_of(value).map_or(0, |write| write.unknown_included)
     }
 }
 
@@ -184,10 +224,18 @@ mod tests {
         increment(&mut lineage, 1, A);
         let shorter_branch = increment(&mut lineage, 2, B);
         assert_eq!(lineage.count_lost(), 1);
+        assert_eq!(lineage.count_gone(), 0);
 
         lineage.copies.insert(A, shorter_branch);
 
         assert_eq!(lineage.count_lost(), 2);
+        assert_eq!(lineage.count_gone(), 2);
+
+        // The next fork adds a loss that is still to come.
+        increment(&mut lineage, 3, A);
+        increment(&mut lineage, 4, B);
+        assert_eq!(lineage.count_lost(), 3);
+        assert_eq!(lineage.count_gone(), 2);
     }
 
     #[test]
@@ -200,8 +248,7 @@ mod tests {
         let latest = increment(&mut lineage, 3, B);
 
         let overwrite = lineage.replace_copy(A, latest).expect("A has lost its branch");
-        assert_eq!(overwrite.fork_count, shared.count);
-        assert_eq!(overwrite.dropped, 2);
+        assert_eq!(overwrite, Overwrite::OtherBranch { fork_count: shared.count, dropped: 2 });
 
         let descendant = increment(&mut lineage, 4, B);
         assert!(lineage.replace_copy(A, descendant).is_none());
@@ -235,10 +282,29 @@ mod tests {
     }
 
     #[test]
-    fn a_value_round_trips_and_a_foreign_one_has_no_history() {
-        let value = TaggedCount { count: 44, writer: Some(57) };
+    fn another_clients_value_is_neither_a_fork_nor_an_unknown_outcome() {
+        let mut lineage = Lineage::default();
+        let own = increment(&mut lineage, 0, A);
+        lineage.replace_copy(B, own);
 
-        assert_eq!(TaggedCount::parse(value.encode().as_bytes()), value);
-        assert_eq!(TaggedCount::parse(b"1000"), TaggedCount::default());
+        let edited = TaggedCount { count: 1000, ..own };
+        assert_eq!(lineage.replace_copy(A, edited), Some(Overwrite::OtherClient));
+        let latest = increment(&mut lineage, 1, A);
+
+        assert_eq!(lineage.replace_copy(B, latest), None);
+        assert_eq!(latest.count, 1001);
+        assert_eq!(lineage.unknown_included_in(latest), 0);
+        assert_eq!(lineage.count_gone(), 1);
+    }
+
+    #[test]
+    fn a_value_round_trips_and_a_foreign_one_keeps_only_its_count() {
+        let value = TaggedCount { count: 44, writer: Some(57) };
+        let stored = value.encode(7);
+
+        assert_eq!(TaggedCount::parse(stored.as_bytes(), 7), value);
+        for foreign in [stored.as_bytes(), b"44"] {
+            assert_eq!(TaggedCount::parse(foreign, 8), TaggedCount { count: 44, writer: None });
+        }
     }
 }

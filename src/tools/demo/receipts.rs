@@ -8,6 +8,9 @@
 //! of the attempt to a list in the store. An *audit* reads the counter and all receipts atomically.
 //! Reads are linearizable, so every increment that was acknowledged before the audit began must
 //! have its receipt there. An increment with an unknown outcome can only add its own receipt.
+//!
+//! With `--data-dir`, the counter goes on from the *saved count* of an earlier run. Each run has
+//! receipts of its own, so the counter must be at least the saved count plus this run's receipts.
 
 use std::collections::BTreeSet;
 
@@ -38,19 +41,25 @@ impl Acknowledgments {
         self.0.len()
     }
 
-    /// Counts the lost increments among the first `due`, which had been acknowledged when the audit
-    /// that read `stored` began.
-    pub(super) fn count_lost(&self, due: usize, stored: &StoredReceipts) -> usize {
+    /// Counts the lost increments among those of `saved_count`, and the first `due` of this run,
+    /// which had been acknowledged when the audit that read `stored` began.
+    pub(super) fn count_lost(
+        &self,
+        due: usize,
+        saved_count: i64,
+        stored: &StoredReceipts,
+    ) -> usize {
         let due = &self.0[..due];
         let has_receipt = |ack: &&Acknowledgment| stored.receipts.contains(&ack.attempt);
         let with_receipt = due.iter().filter(has_receipt).count();
 
         // A receipt is worthless if the counter does not include its increment. Any shortfall is
         // blamed on the acknowledged increments, so that the count errs on the side of alarm.
+        let saved = usize::try_from(saved_count).unwrap_or(0);
         let counted = usize::try_from(stored.counter).unwrap_or(0);
-        let shortfall = stored.receipts.len().saturating_sub(counted);
+        let shortfall = (saved + stored.receipts.len()).saturating_sub(counted);
 
-        due.len() - with_receipt.saturating_sub(shortfall)
+        due.len() - with_receipt + shortfall.min(saved + with_receipt)
     }
 
     /// Returns the counter's latest known value: that which an audit has read, or a higher one from
@@ -81,32 +90,41 @@ mod tests {
     fn an_unknown_outcome_is_no_loss_whether_or_not_it_took_effect() {
         let acknowledgments = three_acknowledgments();
 
-        assert_eq!(acknowledgments.count_lost(3, &stored(3, &[0, 1, 2])), 0);
-        assert_eq!(acknowledgments.count_lost(3, &stored(4, &[0, 1, 2, 7])), 0);
+        assert_eq!(acknowledgments.count_lost(3, 0, &stored(3, &[0, 1, 2])), 0);
+        assert_eq!(acknowledgments.count_lost(3, 0, &stored(4, &[0, 1, 2, 7])), 0);
     }
 
     #[test]
     fn unknown_outcomes_that_refill_the_counter_do_not_hide_a_loss() {
         let refilled = stored(4, &[0, 7, 8, 9]);
 
-        assert_eq!(three_acknowledgments().count_lost(3, &refilled), 2);
+        assert_eq!(three_acknowledgments().count_lost(3, 0, &refilled), 2);
     }
 
     #[test]
     fn a_counter_that_is_behind_its_receipts_is_a_loss() {
-        assert_eq!(three_acknowledgments().count_lost(3, &stored(3, &[0, 1, 2, 7])), 1);
+        assert_eq!(three_acknowledgments().count_lost(3, 0, &stored(3, &[0, 1, 2, 7])), 1);
+    }
+
+    #[test]
+    fn a_saved_count_hides_no_loss_and_can_be_lost_too() {
+        let acknowledgments = three_acknowledgments();
+
+        assert_eq!(acknowledgments.count_lost(3, 50, &stored(53, &[0, 1, 2])), 0);
+        assert_eq!(acknowledgments.count_lost(3, 50, &stored(52, &[0, 1, 2])), 1);
+        assert_eq!(acknowledgments.count_lost(3, 50, &stored(0, &[])), 53);
     }
 
     #[test]
     fn an_empty_store_has_lost_everything() {
-        assert_eq!(three_acknowledgments().count_lost(3, &stored(0, &[])), 3);
+        assert_eq!(three_acknowledgments().count_lost(3, 0, &stored(0, &[])), 3);
     }
 
     #[test]
     fn an_increment_that_was_acknowledged_during_the_audit_is_not_due() {
         let acknowledgments = three_acknowledgments();
 
-        assert_eq!(acknowledgments.count_lost(2, &stored(2, &[0, 1])), 0);
+        assert_eq!(acknowledgments.count_lost(2, 0, &stored(2, &[0, 1])), 0);
         assert_eq!(acknowledgments.latest_value(2, 2), 3);
     }
 }

@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use std::{slice, thread};
 
 use super::Demo;
-use super::lineage::{Lineage, TaggedCount};
+use super::lineage::{Lineage, Overwrite, TaggedCount};
 use super::receipts::{Acknowledgments, StoredReceipts};
 use crate::base::dates::unix_micros;
 use crate::base::error::{Error, Result};
 use crate::base::locks::{lock, poll, spawn};
+use crate::base::numbers::saturating_i64;
 use crate::client::Response;
 use crate::config::Configuration;
 use crate::protocol::json;
@@ -54,6 +55,9 @@ const RECENT_ATTEMPTS_MAX: usize = 36;
 /// The number of an attempt, counted from 0.
 pub(super) type AttemptId = usize;
 
+/// Tells what this run of the demo has stored from what earlier runs have left in a `--data-dir`.
+pub(super) type RunId = u32;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AttemptOutcome {
     InFlight,
@@ -65,7 +69,8 @@ enum AttemptOutcome {
 
 /// The state of the clients.
 pub(super) struct Workload {
-    counter_key: String,
+    counter_key: &'static str,
+    run: RunId,
     /// Whether the load is stopped. The audits continue.
     pub(super) is_paused: AtomicBool,
     tally: Mutex<CounterTally>,
@@ -75,6 +80,8 @@ pub(super) struct Workload {
 struct CounterTally {
     /// The node and the outcome of every attempt, by its id.
     attempts: Vec<(u16, AttemptOutcome)>,
+    /// What the first successful read has found, before any increment was sent.
+    saved_count: Option<i64>,
     /// Used in Raft mode.
     acknowledgments: Acknowledgments,
     /// Used in eventual mode.
@@ -89,6 +96,8 @@ struct CounterAudit {
     due: usize,
     value: i64,
     lost: usize,
+    /// How many of those are still on some node, and will be lost when the copies meet.
+    still_to_lose: usize,
     /// How many increments with an unknown outcome `value` includes.
     stored_unknown: usize,
     /// In Raft mode, the attempts whose receipts were stored.
@@ -97,15 +106,12 @@ struct CounterAudit {
 
 impl Workload {
     pub(super) fn new(configuration: &Configuration, demo_id: u64) -> Self {
-        // A directory of the user's may hold the counter and the receipts of an earlier demo.
-        let counter_key = match configuration.data_dir {
-            Some(_) => format!("counter-{:08x}", demo_id as u32),
-            None => "counter".to_string(),
-        };
+        // A directory of the user's may have a key `counter` of its own.
+        let counter_key = if configuration.data_dir.is_some() { "demo-counter" } else { "counter" };
 
         // Raft mode has an introduction, in which the viewer sends the first write.
         let is_paused = AtomicBool::new(configuration.raft.is_on);
-        Workload { counter_key, is_paused, tally: Mutex::default() }
+        Workload { counter_key, run: demo_id as RunId, is_paused, tally: Mutex::default() }
     }
 
     /// Returns how many acknowledged increments the last audit has found to be lost.
@@ -115,7 +121,7 @@ impl Workload {
 
     /// Returns the key that holds the receipt of `attempt`.
     fn receipts_key(&self, attempt: AttemptId) -> String {
-        format!("{}:receipts:{}", self.counter_key, attempt / RECEIPTS_PER_KEY)
+        format!("{}:receipts:{:08x}:{}", self.counter_key, self.run, attempt / RECEIPTS_PER_KEY)
     }
 
     /// Registers an attempt through the node on `port`, unless the clients have finished.
@@ -154,7 +160,8 @@ impl Workload {
 
         let mut fields = tally.outcome_fields(0);
         fields.extend([
-            ("key", json::string(&self.counter_key)),
+            ("key", json::string(self.counter_key)),
+            ("saved_count", tally.saved_count.unwrap_or(0).to_string()),
             ("lab", tally.lab_json(lab_start)),
             ("is_finished", (tally.attempts.len() == ATTEMPTS_MAX).to_string()),
             ("is_paused", self.is_paused.load(Ordering::Relaxed).to_string()),
@@ -165,6 +172,7 @@ impl Workload {
             let value = tally.acknowledgments.latest_value(audit.due, audit.value);
             fields.push(("value", value.to_string()));
             fields.push(("lost", audit.lost.to_string()));
+            fields.push(("still_to_lose", audit.still_to_lose.to_string()));
             fields.push(("stored_unknown", audit.stored_unknown.to_string()));
             fields.push(("audit_age_ms", audit.started_at.elapsed().as_millis().to_string()));
         }
@@ -314,6 +322,11 @@ impl Demo {
     }
 
     fn increment_with_receipt(&self, attempt: AttemptId, port: u16) {
+        if !self.read_saved_count(port) {
+            lock(&self.workload.tally).finish_attempt(attempt, AttemptOutcome::Refused);
+            return;
+        }
+
         let receipts_key = self.workload.receipts_key(attempt);
         let receipt = format!("{attempt} ");
         let transaction: [&[&[u8]]; 4] = [
@@ -333,6 +346,15 @@ impl Demo {
         } else {
             tally.finish_attempt(attempt, AttemptOutcome::of_failure(&result));
         }
+    }
+
+    /// Returns whether the saved count is known, and tries to read it if not. After an increment
+    /// with an unknown outcome, no read could tell it any more.
+    fn read_saved_count(&self, port: u16) -> bool {
+        if lock(&self.workload.tally).saved_count.is_none() {
+            self.audit_receipts(port);
+        }
+        lock(&self.workload.tally).saved_count.is_some()
     }
 
     fn execute_on_raft_node(&self, port: u16, commands: &[&[&[u8]]]) -> Result<Response> {
@@ -367,19 +389,27 @@ impl Demo {
         };
 
         let mut tally = lock(&self.workload.tally);
+        let saved_count = *tally.saved_count.get_or_insert(stored.counter);
         let is_newest = tally.last_audit.as_ref().is_none_or(|last| last.started_at < started_at);
         if is_newest {
-            let lost = tally.acknowledgments.count_lost(due, &stored);
+            let lost = tally.acknowledgments.count_lost(due, saved_count, &stored);
             let stored_unknown = tally.count_stored_unknown(&stored.receipts, 0);
             let StoredReceipts { counter: value, receipts } = stored;
-            tally.last_audit =
-                Some(CounterAudit { started_at, due, value, lost, stored_unknown, receipts });
+            tally.last_audit = Some(CounterAudit {
+                started_at,
+                due,
+                value,
+                lost,
+                still_to_lose: 0,
+                stored_unknown,
+                receipts,
+            });
         }
     }
 
     /// Reads the counter and the receipts of the first `attempt_count` attempts, atomically.
     fn read_receipts(&self, port: u16, attempt_count: usize) -> Option<StoredReceipts> {
-        let mut args = vec!["MGET".to_string(), self.workload.counter_key.clone()];
+        let mut args = vec!["MGET".to_string(), self.workload.counter_key.to_string()];
         for attempt in (0..attempt_count).step_by(RECEIPTS_PER_KEY) {
             args.push(self.workload.receipts_key(attempt));
         }
@@ -411,7 +441,7 @@ impl Demo {
 
         self.record_copy(port, read);
 
-        let value = read.incremented_by(attempt).encode();
+        let value = read.incremented_by(attempt).encode(self.workload.run);
         let set: &[&[u8]] = &[b"SET", self.workload.counter_key.as_bytes(), value.as_bytes()];
         let result = self.client.execute(port, &[set], EVENTUAL_TIMEOUT);
 
@@ -444,13 +474,15 @@ impl Demo {
 
         let mut tally = lock(&self.workload.tally);
         let lost = tally.lineage.count_lost();
+        let still_to_lose = lost - tally.lineage.count_gone();
         let stored_unknown = tally.lineage.unknown_included_in(highest);
-        let value = i64::try_from(highest.count).unwrap_or(i64::MAX);
+        let value = saturating_i64(highest.count);
         tally.last_audit = Some(CounterAudit {
             started_at,
             due: 0,
             value,
             lost,
+            still_to_lose,
             stored_unknown,
             receipts: BTreeSet::new(),
         });
@@ -459,15 +491,22 @@ impl Demo {
     /// Notes the value that a node has now. If that has replaced a different branch of the
     /// counter's history, records an event from which the page explains the loss.
     fn record_copy(&self, port: u16, copy: TaggedCount) {
-        let Some(overwrite) = lock(&self.workload.tally).lineage.replace_copy(port, copy) else {
-            return;
-        };
+        let mut tally = lock(&self.workload.tally);
+        tally.saved_count.get_or_insert(saturating_i64(copy.count));
+        let overwrite = tally.lineage.replace_copy(port, copy);
+        drop(tally);
 
-        let fields = [
-            ("fork_count", overwrite.fork_count.to_string()),
-            ("dropped", overwrite.dropped.to_string()),
-        ];
-        self.watcher.record(unix_micros(), port, "overwritten", &fields);
+        match overwrite {
+            Some(Overwrite::OtherBranch { fork_count, dropped }) => {
+                let fields =
+                    [("fork_count", fork_count.to_string()), ("dropped", dropped.to_string())];
+                self.watcher.record(unix_micros(), port, "overwritten", &fields);
+            }
+            Some(Overwrite::OtherClient) => {
+                self.watcher.record(unix_micros(), port, "foreign_write", &[]);
+            }
+            None => {}
+        }
     }
 
     fn read_copy(&self, port: u16) -> Option<TaggedCount> {
@@ -478,7 +517,7 @@ impl Demo {
 
         let get: &[&[u8]] = &[b"GET", self.workload.counter_key.as_bytes()];
         match self.client.execute(port, &[get], EVENTUAL_TIMEOUT) {
-            Ok(Response::Bulk(value)) => Some(TaggedCount::parse(&value)),
+            Ok(Response::Bulk(value)) => Some(TaggedCount::parse(&value, self.workload.run)),
             Ok(Response::Null) => Some(TaggedCount::default()),
             _ => None,
         }

@@ -17,7 +17,7 @@ function renderCounter() {
   byId("total").hidden = isRaftLab;
   byId("counter").classList.toggle("only-losses", isSummaryOpen);
 
-  setText(byId("value"), formatNumber(counter.value ?? 0));
+  setText(byId("value"), counter.value === undefined ? "–" : formatNumber(counter.value));
   for (const name of ["acknowledged", "unknown", "refused", "waiting"]) {
     setText(byId(name), formatNumber(outcomes[name]));
   }
@@ -25,12 +25,13 @@ function renderCounter() {
   // These outcomes need no explaining until a fault has caused one.
   const hasHadTrouble = hasFaults() || outcomes.unknown + outcomes.refused > 0;
   byId("other-outcomes").hidden = !hasHadTrouble;
-  setText(byId("surplus"), describeSurplus(outcomes));
+  setText(byId("surplus"), describeSurplus(outcomes) || describeStart(counter));
 
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;
-  setText(byId("lost-count"), counter.lost?.toLocaleString("en") ?? "–");
-  setText(byId("lost-label"), describeLosses(counter));
+  const { count, label } = describeLosses(counter);
+  setText(byId("lost-count"), counter.lost === undefined ? "–" : formatNumber(count));
+  setText(byId("lost-label"), label);
   setText(byId("audit"), describeAudit(counter, isCurrent));
 
   const losses = byId("losses");
@@ -67,6 +68,11 @@ function describeSurplus({ stored_unknown: count = 0 }) {
   }
   return `The counter includes ${formatCount(count, "write")} with an unknown outcome. A timeout does not `
     + "mean failure.";
+}
+
+/** Explains why the counter exceeds the acknowledgments after a restart with `--data-dir`, or returns "". */
+function describeStart({ saved_count: count }) {
+  return count === 0 ? "" : `The counter was at ${formatNumber(count)} when this demo started.`;
 }
 
 function describeLoad() {
@@ -119,15 +125,17 @@ function replayRequestedWrite() {
   }
 }
 
-/** In eventual mode, each side of a cut keeps its own writes until the copies meet. */
-function areLossesPending({ lost }) {
-  return !isRaftMode() && lost > 0 && cluster.cuts.length > 0;
-}
-
-function describeLosses(counter) {
-  // The count assumes that the most complete copy survives. But the one with the last write does.
-  const noun = counter.lost === 1 ? "write" : "writes";
-  return areLossesPending(counter) ? "or more writes will be lost" : `acknowledged ${noun} lost`;
+/**
+ * In eventual mode, each side of a cut keeps its own writes until the copies meet. Such losses are still to
+ * come, and are the headline only until there are others.
+ */
+function describeLosses({ lost, still_to_lose: stillToLose }) {
+  const count = lost - stillToLose;
+  if (count === 0 && stillToLose > 0) {
+    // The number assumes that the most complete copy survives. But the one with the last write does.
+    return { count: stillToLose, label: "or more writes will be lost" };
+  }
+  return { count, label: `acknowledged ${count === 1 ? "write" : "writes"} lost` };
 }
 
 function describeAudit(counter, isCurrent) {
@@ -143,10 +151,13 @@ function describeAudit(counter, isCurrent) {
   if (isRaftMode()) {
     return "in the whole run, checked against the data";
   }
-  if (areLossesPending(counter)) {
+  if (counter.still_to_lose === 0) {
+    return counter.lost === 0 ? "at least one copy has every write" : "missing from every copy";
+  }
+  if (counter.still_to_lose === counter.lost) {
     return "acknowledged, but only one copy can survive";
   }
-  return counter.lost === 0 ? "at least one copy has every write" : "because only one copy can survive";
+  return `and ${formatNumber(counter.still_to_lose)} or more will be lost too`;
 }
 
 /** Draws a dot for each recent request to a node, with the newest on the right. */

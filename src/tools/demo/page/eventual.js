@@ -18,7 +18,6 @@ function explainEventualCluster() {
     };
   }
 
-  // A busy machine can delay a write for long enough to lose an increment without any fault.
   const start = findStartOfLastFaults();
   const lostCount = cluster.counter.lost - (start?.lost ?? 0);
   if (lostCount > 0) {
@@ -73,18 +72,29 @@ function describeOutlook(running) {
     + "client adds 1 to a copy that is out of date, increments are lost.";
 }
 
-/** The copies may have forked many times since the fault `start`, if any, so no one side need have won. */
+/**
+ * The copies may have forked many times since the fault `start`, if any, so no one side need have won. An
+ * increment can be lost without a fault too, so this names only a cause that the supervisor has seen.
+ */
 function explainLosses(start, lostCount) {
-  const cause = start === undefined ? "Slow replication" : "That";
-  const title = `${cause} cost ${formatCount(lostCount, "acknowledged increment")}`;
+  const recentEvents = events.filter(event => event.at_us > (start?.at_us ?? 0));
+  const increments = formatCount(lostCount, "acknowledged increment");
+  const neutralTitle = `${increments} ${lostCount === 1 ? "was" : "were"} lost`;
+
+  if (recentEvents.some(event => event.kind === "foreign_write")) {
+    const text = "Another client has written or deleted the counter. That drops the increments which the old "
+      + "value included.";
+    return { title: neutralTitle, text };
+  }
+
+  const title = start === undefined ? neutralTitle : `That cost ${increments}`;
   const rule = "When two copies meet, the last write wins, and the increments that only the other copy had "
     + "are lost.";
 
-  const sinceUs = start?.at_us ?? 0;
-  const overwrites = events.filter(event => event.kind === "overwritten" && event.at_us > sinceUs);
+  const overwrites = recentEvents.filter(event => event.kind === "overwritten");
   const [largest] = overwrites.sort((a, b) => b.dropped - a.dropped);
   if (largest === undefined) {
-    return { title, text: rule };
+    return { title, text: start === undefined ? "The page has not seen what replaced them." : rule };
   }
 
   const { fork_count: count } = largest;

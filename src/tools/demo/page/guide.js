@@ -23,7 +23,7 @@ let labRun = null;
 
 let isSummaryOpen = false;
 
-/** The labs that have given a verdict since the page was loaded. */
+/** The labs that have given a verdict in this tab. See url.js for how they survive a reload. */
 const answeredLabs = new Set();
 
 /** When the introduction, the lab or the summary was opened. Earlier faults are not part of it. */
@@ -113,6 +113,7 @@ function createLabRun(lab) {
 /** Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. */
 function startGuide() {
   resetGuide();
+  restoreAnsweredLabs();
   if (hasFaults() || openPlaceInUrl()) {
     return;
   }
@@ -193,6 +194,7 @@ function updateLabRun(injections) {
   if (result !== undefined) {
     labRun.verdict = { ...result, atUs: cluster.now_us };
     answeredLabs.add(lab);
+    saveAnsweredLabs();
   }
 }
 

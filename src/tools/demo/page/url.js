@@ -2,7 +2,9 @@
 //
 // The places are `#introduction-3`, `#lab-2`, `#summary` and `#explore`. The guide owns the state, and the
 // URL follows it. Only the browser's own navigation goes the other way.
-// A reload forgets which labs were answered, so it does not return to the summary.
+//
+// The labs that were answered are kept in the tab's `sessionStorage`, because Back must not forget them. A
+// browser that blocks cookies throws on any use of it, and a reload then starts without them.
 
 function currentPlace() {
   if (introduction !== null) {
@@ -48,6 +50,33 @@ function openPlaceInUrl() {
     return false;
   }
   return true;
+}
+
+/** The name has the demo's id, so that a new demo on the same port starts at the beginning. */
+function storageNameOf(lab) {
+  return `${cluster.demo_id} ${lab.id}`;
+}
+
+function saveAnsweredLabs() {
+  try {
+    for (const lab of answeredLabs) {
+      sessionStorage.setItem(storageNameOf(lab), "answered");
+    }
+  } catch {
+    // See the top of this file.
+  }
+}
+
+function restoreAnsweredLabs() {
+  try {
+    for (const lab of LABS) {
+      if (sessionStorage.getItem(storageNameOf(lab)) !== null) {
+        answeredLabs.add(lab);
+      }
+    }
+  } catch {
+    // See the top of this file.
+  }
 }
 
 function initUrl() {

@@ -1,5 +1,6 @@
 //! Measures the demo's page under the worst conditions that a viewer may have: DejaVu Sans, which
-//! is a common fallback font and a wide one, indexes of five digits, and a phone.
+//! is a common fallback font and a wide one, indexes of five digits, and a phone. It also checks
+//! the contrast of all text in each state, in both themes.
 //!
 //! `layout.js` does the measuring. It also adds a constant to every index that the page receives,
 //! because the clients would need half an hour to reach five digits.
@@ -74,6 +75,8 @@ fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
     // The measurement must be able to fail.
     browser.run("document.querySelector('.role').style.fontSize = '60px'");
     assert_ne!(browser.eval("findLayoutFaults()"), json!([]));
+    browser.run("document.querySelector('.role').style.opacity = 0.5");
+    assert_ne!(browser.eval("findFaintTextsInAnyTerm()"), json!([]));
 }
 
 #[test]
@@ -127,6 +130,7 @@ fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
 
 #[track_caller]
 fn check_layout(browser: &Browser) {
+    browser.assert_all_text_is_readable();
     let script = "render(); return findLayoutFaults();";
 
     browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
@@ -151,6 +155,7 @@ fn check_layout_of_replay(browser: &Browser) {
             return findLayoutFaults();
         });",
     );
+    browser.assert_all_text_is_readable();
     browser.click("#close-replay");
 }
 

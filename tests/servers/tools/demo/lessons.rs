@@ -413,6 +413,10 @@ fn check_end_of_labs(browser: &Browser) {
     press_guide_button(browser, "Heal the link");
     press_guide_button(browser, "Back to the summary");
     browser.wait_for_text("#guide-label", "Summary");
+
+    let lessons = browser.text("#guide-points");
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_for_text("#guide-points", &lessons);
 }
 
 fn press_key(browser: &Browser, key: &str) {

@@ -61,9 +61,45 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
     http::check(demo.page_port, "GET /first.md -> 200 # …");
 
     // The counter is higher than ever, but the increments are gone.
-    let plant = "MSET counter 1000000 counter:receipts:0 none";
-    wait_until("the loss is planted", || run_client(new_leader, plant).stdout == "OK\n");
+    let run = demo.state()["demo_id"].as_str().unwrap()[8..].to_string();
+    let plant = format!("MSET counter 1000000 counter:receipts:{run}:0 none");
+    wait_until("the loss is planted", || run_client(new_leader, &plant).stdout == "OK\n");
     assert!(demo.audit() >= 2 * INCREMENTS_AWAITED);
+}
+
+/// The attempts of each run are numbered from 0, so what the first run has stored must not pass for
+/// the work of the second.
+#[test]
+#[ignore = "starts four demos"]
+fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss_in_ci() {
+    for mode in ["--raft", "--eventual"] {
+        let data_dir = TempDir::new().unwrap();
+        let options = format!("{mode} --data-dir '{}'", data_dir.path().display());
+        let demo = RunningDemo::start(&options);
+        run_client(demo.ports[0], "PUT counter mine").success();
+        let saved_count = count_and_pause(&demo);
+
+        let demo = demo.restart(&options);
+        assert_eq!(demo.audit(), 0, "{mode}");
+        assert_eq!(demo.counter("saved_count"), saved_count, "{mode}");
+
+        let count = count_and_pause(&demo);
+        let counted = demo.counter("acknowledged") + demo.counter("stored_unknown");
+        assert_eq!(count + demo.counter("lost"), saved_count + counted, "{mode}");
+        assert_eq!(run_client(demo.ports[0], "GET counter").success(), "mine\n");
+
+        run_client(demo.ports[0], &format!("PUT demo-counter {saved_count}")).success();
+        wait_until("this run's increments are lost", || demo.audit() >= INCREMENTS_AWAITED);
+    }
+}
+
+/// Lets the clients count for a while, and returns the counter once they have stopped.
+fn count_and_pause(demo: &RunningDemo) -> u64 {
+    demo.wait_for_more_increments();
+    demo.post("/clients/pause");
+    wait_until("all attempts have ended", || demo.counter("waiting") == 0);
+    demo.audit();
+    demo.counter("value")
 }
 
 fn assert_a_restart_is_refused_while_the_port_is_taken(demo: &RunningDemo, port: u16) {

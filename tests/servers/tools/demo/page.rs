@@ -194,6 +194,29 @@ fn the_eventual_demo_accounts_for_every_lost_increment_whichever_links_are_cut()
 
 #[test]
 #[ignore = "drives a browser"]
+fn the_eventual_demo_tells_past_losses_from_coming_ones_and_names_only_a_cause_it_has_seen() {
+    let Some((browser, demo)) = open_demo_page("--eventual") else { return };
+    demo.wait_for_more_increments();
+    demo.post("/clients/pause");
+    wait_until("all attempts have ended", || demo.counter("waiting") == 0);
+    let lost = demo.counter("acknowledged");
+
+    run_client(demo.ports[0], "SET counter 1000").success();
+    browser.run("resetGuide()");
+    browser.wait_for_text("#guide-title", &format!("{lost} acknowledged increments were lost"));
+    assert_has(browser.text("#guide-text"), "Another client has written");
+    browser.wait_for_text("#value", "1,000");
+    assert_eq!(browser.text("#surplus"), "");
+
+    demo.change_links(demo.ports[0], "cut");
+    demo.post("/clients/resume");
+    wait_for_part(&browser, "#audit", "or more will be lost too");
+    assert_has(browser.text("#lost-label"), "acknowledged writes lost");
+    browser.assert_all_text_is_readable();
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn the_second_click_of_a_double_click_does_not_undo_the_first() {
     let Some((browser, demo)) = open_demo_page("--eventual") else { return };
     let port = demo.ports[0];

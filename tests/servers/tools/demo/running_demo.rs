@@ -35,11 +35,24 @@ impl RunningDemo {
     }
 
     pub fn start_with_variables(options: &str, variables: &[(&str, &str)]) -> RunningDemo {
-        let first_port = free_ports(3);
-        let Ok(preferred_port) = TcpListener::bind(("127.0.0.1", first_port + PAGE_PORT_OFFSET))
-        else {
-            return RunningDemo::start_with_variables(options, variables);
-        };
+        loop {
+            if let Some(demo) = RunningDemo::start_at(free_ports(3), options, variables) {
+                return demo;
+            }
+        }
+    }
+
+    /// Stops the demo, and starts another on the same ports, under which a node's data is kept.
+    pub fn restart(self, options: &str) -> RunningDemo {
+        let first_port = self.ports[0];
+        drop(self);
+        poll("the demo restarts", || RunningDemo::start_at(first_port, options, &[]))
+    }
+
+    /// Returns `None` if the page's preferred port is in use.
+    fn start_at(first_port: u16, options: &str, variables: &[(&str, &str)]) -> Option<RunningDemo> {
+        let preferred_port =
+            TcpListener::bind(("127.0.0.1", first_port + PAGE_PORT_OFFSET)).ok()?;
 
         let temp_dir = TempDir::new().unwrap();
         let mut command = kvstore(format!("server {first_port} --demo {options}"));
@@ -59,14 +72,14 @@ impl RunningDemo {
         };
 
         let ports = [first_port, first_port + 1, first_port + 2];
-        RunningDemo {
+        Some(RunningDemo {
             supervisor,
             ports,
             page_port,
             greeting,
             temp_dir,
             _preferred_port: preferred_port,
-        }
+        })
     }
 
     /// Fetches the state. This counts as an open page, so it keeps the clients running.
