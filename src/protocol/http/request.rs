@@ -114,6 +114,11 @@ impl<'a> HttpRequest<'a> {
         }
     }
 
+    /// Adds a header, whose name must be given in lower case.
+    pub(crate) fn add_header(&mut self, name: &str, value: &'a [u8]) {
+        self.headers.push(HttpHeader { name: name.to_string(), value });
+    }
+
     /// The value of the first header with this name, which must be given in lower case.
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {
         let header = self.headers.iter().find(|header| header.name == name)?;

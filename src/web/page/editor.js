@@ -14,6 +14,13 @@ const EDITABLE_BYTES_MAX = 1024 * 1024;
 function getValue() {
   const target = currentTarget();
   dismissOldReports();
+
+  // A read that fails locks the form, which would keep the user from typing a first value.
+  if (target.key.encoded === "") {
+    showStatus("Type a key first.", "bad");
+    return;
+  }
+
   showStatus(`Reading ${quoteKey(target.key)} …`);
   loadValue(target);
 }
@@ -50,31 +57,47 @@ function storeValue() {
     return;
   }
 
-  if (!confirmOverwrite()) {
-    return;
-  }
-
   const claim = claimForm();
-  enqueueWrite(STORE, target, () => storeClaim(target, claim), claim);
+  const perform = async known => {
+    known.revision = await storeClaim(target, claim, known.revision);
+    markStored(claim, known.revision);
+  };
+  enqueueWrite(STORE, target, perform, claim);
 }
 
-/** Stores what the form held at the click that made `claim`. */
-async function storeClaim(target, claim) {
-  let deadline = deadlineOf(claim.ttl);
-  if (hasPassed(deadline)) {
-    askToDropDeadline(target.key, "Store");
-    deadline = null;
+/**
+ * Stores what the form held at the click that made `claim`, and returns the new revision. It asks first if
+ * the key no longer has the revision `known`.
+ */
+async function storeClaim(target, claim, known) {
+  checkTarget(target);
+  const deadline = dropIfPassed(deadlineOf(claim.ttl), target.key, "Store");
+
+  // A key that the user has not read is expected to be new.
+  if (conditionFor(target, known ?? null) !== undefined) {
+    try {
+      return await writeKey(target, claim.text, deadline, known ?? null);
+    } catch (error) {
+      if (error.status !== PRECONDITION_FAILED) {
+        throw error;
+      }
+    }
   }
 
-  const version = await writeKey(target, claim.text, deadline);
-  markStored(claim, version, deadline);
+  // The key has changed, or the node cannot check that. The deadline may pass while a question is open.
+  const expected = await readBeforeOverwrite(target, known, deadline);
+  return writeKey(target, claim.text, dropIfPassed(deadline, target.key, "Store"), expected);
 }
 
-/** Throws unless the user wants to make a value permanent whose deadline has passed. */
-function askToDropDeadline(key, verb) {
+/** Returns `deadline` unless it has passed. Then it returns null if the user agrees, and otherwise throws. */
+function dropIfPassed(deadline, key, verb) {
+  if (!hasPassed(deadline)) {
+    return deadline;
+  }
   if (!confirm(`The time to live of ${quoteKey(key)} has run out. ${verb} it so that it never expires?`)) {
     throw new Error("its time to live has run out");
   }
+  return null;
 }
 
 // Input.
@@ -115,7 +138,7 @@ function initEditor() {
     storeValue();
   });
   byId("get").addEventListener("click", () => {
-    if (confirmDiscard()) {
+    if (currentKey() === "" || confirmDiscard()) {
       getValue();
     }
   });

@@ -22,9 +22,8 @@ function separatedPeers() {
 }
 
 function listablePeers() {
-  return separatedPeers().filter(peer => {
-    return peer !== keyList.node && peer.status.db_keys <= SHORT_LIST_KEYS_MAX && !lacksPreviews(peer);
-  });
+  const peers = separatedPeers();
+  return peers.filter(peer => peer !== keyList.node && peer.status.db_keys <= SHORT_LIST_KEYS_MAX);
 }
 
 function hasUnlistedPeer() {

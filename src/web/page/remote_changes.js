@@ -1,9 +1,12 @@
 // Notices that another client has changed the key in the form.
 //
 // Say a user loads the value "red" and starts typing, and meanwhile another client stores "blue". Pressing
-// Put would now overwrite a value that the user has never seen: a *lost update*. So the editor asks before
-// overwriting a version that it has not loaded. It learns of such a version from the inspector's polls, so it
-// can miss a very recent one. The write itself is not conditional.
+// Put would now overwrite a value that the user has never seen: a *lost update*. Two things prevent that:
+//
+// - The inspector's polls reveal the change within a second, and the editor reloads the value or warns.
+// - A second is long enough to press Put, so the write itself is conditional on the revision in the form.
+//   A node that cannot check conditions is read just before the write. That leaves a gap of one round trip,
+//   and misses a write that has not reached this node yet.
 
 // @ts-check
 
@@ -12,21 +15,22 @@ const APPLY_GRACE_MS = 1000;
 
 const REMOTE_CHANGE_WARNING = "The key has changed since you read it.";
 
-/** The version that was last loaded or stored, in the form that `versionOf` returns, or null. */
-let loadedVersion = null;
+const EXPIRY_NOTICE = "The value has expired.";
 
-/** When `loadedVersion` was set, by `performance.now()`. */
+/** The revision that was last loaded or stored: null if the key had no value, `undefined` if not read. */
+let loadedRevision;
+
+/** When `loadedRevision` was set, by `performance.now()`. */
 let loadedAt = 0;
 
-/** `version` is null if the key has no value. */
-function setLoadedVersion(version) {
-  loadedVersion = version;
+function setLoadedRevision(revision) {
+  loadedRevision = revision;
   loadedAt = performance.now();
 }
 
-function forgetLoadedVersion() {
-  loadedVersion = null;
-  loadedAt = 0;
+/** Whether a record has a value that has not expired, as far as the browser's clock can tell. */
+function hasCurrentValue(record) {
+  return isLiveRecord(record) && (record.end_ms === null || record.end_ms > Date.now());
 }
 
 /** Whether the last poll of the selected node found something other than what the editor loaded. */
@@ -41,15 +45,11 @@ function hasRemoteChange() {
     return false;
   }
 
-  const polledVersion = isLiveRecord(record) ? versionOf(record) : null;
-  if (polledVersion === loadedVersion) {
-    return false;
+  if (!loadedRevision) {
+    return hasCurrentValue(record) && recordRequestedAt > loadedAt;
   }
-  if (loadedVersion === null) {
-    return recordRequestedAt > loadedAt;
-  }
-  if (polledVersion !== null && polledVersion > loadedVersion) {
-    return true;
+  if (isLiveRecord(record) && versionOf(record) >= loadedRevision.version) {
+    return versionOf(record) > loadedRevision.version;
   }
 
   // The node has an older version, or no value. That is expected if the poll was sent before our own
@@ -57,35 +57,63 @@ function hasRemoteChange() {
   return recordRequestedAt > loadedAt + APPLY_GRACE_MS;
 }
 
-/** Returns whether Put may go ahead, and asks if it would overwrite a value that the user has not seen. */
-function confirmOverwrite() {
-  if (!hasRemoteChange()) {
-    return true;
+/**
+ * Reads the key, and returns the revision that Put must expect. If that is not the one which the user knows,
+ * it throws unless the user agrees to overwrite the key. It then returns `undefined`, for a write without a
+ * condition: a busy key changes again while the question is open, so it could never be written otherwise.
+ */
+async function readBeforeOverwrite(target, known, deadline) {
+  let current;
+  try {
+    current = await readKey(target, 0);
+  } catch (error) {
+    askAfterFailedRead(target.key, error, "Put may overwrite a newer value. Store it anyway?");
+    return undefined;
   }
 
-  const warning = loadedVersion ? REMOTE_CHANGE_WARNING : "The key has a value that you have not read.";
-  return confirm(`${warning} ${overwriteQuestion(selectedNode().record)}`);
+  const isAsKnown = current?.version === known?.version || (current === null && hasExpired(known));
+  if (isAsKnown) {
+    return current;
+  }
+  askAboutChange(target.key, known, overwriteQuestion(current, deadline));
+  return undefined;
 }
 
 /** The other client may have changed only the expiry, which Put would undo. So the question names it. */
-function overwriteQuestion(record) {
-  const isLive = isLiveRecord(record);
-  const formHasExpiry = ttlField.value.trim() !== "";
-
-  if (isLive && record.end_ms !== null) {
-    return `Overwrite it, and ${formHasExpiry ? "replace" : "remove"} its expiry?`;
+function overwriteQuestion(current, deadline) {
+  if (current === null) {
+    return "It has no value now. Store it again?";
   }
-  return isLive && formHasExpiry ? "Overwrite it, and add an expiry?" : "Overwrite it?";
+  if (current.deadline !== null) {
+    return `Overwrite it, and ${deadline === null ? "remove" : "replace"} its expiry?`;
+  }
+  return deadline === null ? "Overwrite it?" : "Overwrite it, and add an expiry?";
 }
 
-/** Reloads a value that another client has changed, or warns if that would discard unsaved text. */
+/** Throws unless the user says yes to `question`. It names the key, which may have left the form by now. */
+function askAboutChange(key, known, question) {
+  const problem = known ? "has changed since you read it" : "has a value that you have not read";
+  if (!confirm(`${quoteKey(key)} ${problem}. ${question}`)) {
+    throw new Error(`the key ${problem}`);
+  }
+}
+
+/** Throws `readError` unless the user accepts the `risk`, which ends in a question. */
+function askAfterFailedRead(key, readError, risk) {
+  if (!confirm(`${quoteKey(key)} could not be read (${readError.message}), so ${risk}`)) {
+    throw readError;
+  }
+}
+
+/** Reloads a key that has changed or expired, or warns if that would discard unsaved text. */
 function reloadIfChanged() {
-  if (!isEditable() || loadedVersion === null || !hasRemoteChange()) {
+  if (!isEditable() || loadedRevision === undefined || !hasRemoteChange()) {
     return;
   }
 
   if (isDirty()) {
-    showStatus(REMOTE_CHANGE_WARNING, "bad");
+    const isExpiry = hasExpired(loadedRevision) && !isLiveRecord(selectedNode().record);
+    showStatus(isExpiry ? EXPIRY_NOTICE : REMOTE_CHANGE_WARNING, "bad");
   } else if (!formClaim?.isReloading) {
     reloadInBackground(currentTarget());
   }
@@ -99,7 +127,11 @@ async function reloadInBackground(target) {
   try {
     const value = await readKey(target, EDITABLE_BYTES_MAX);
     if (ownsForm(claim) && !isDirty()) {
+      const isExpiry = value === null && hasExpired(loadedRevision);
       showLoadedValue(startLoading(), target, value);
+      if (isExpiry) {
+        showStatus(EXPIRY_NOTICE, "bad");
+      }
     }
   } catch (error) {
     // The next poll leads to another attempt.

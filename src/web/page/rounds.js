@@ -104,29 +104,15 @@ function wasListedIn(round, encodedKey) {
  * `paths` of the node's keys with that prefix.
  */
 async function fetchPreviews(node, keys, prefix) {
-  if (lacksPreviews(node)) {
-    return null;
-  }
-
   const parameters = keys.map(key => `key=${key}`);
   if (prefix !== null) {
     parameters.push(new URLSearchParams({ prefix }));
   }
 
-  const runId = node.status.run_id;
   try {
     const reply = await fetchJson(node, `/previews?${parameters.join("&")}`);
     return { ...reply, node };
-  } catch (error) {
-    // The status 404 would not tell an unknown route from a member that the proxy does not know.
-    if (error.message.includes("no such page")) {
-      node.runWithoutPreviews = runId;
-    }
+  } catch {
     return null;
   }
-}
-
-/** Whether a node runs a version without `/previews`. An upgrade gives it a new run id. */
-function lacksPreviews(node) {
-  return node.runWithoutPreviews === node.status?.run_id;
 }

@@ -1,10 +1,14 @@
 // The form's field for the seconds that a value has to live. An empty field means that it never expires.
 //
 // A write replaces the expiry along with the value. Say a user loads a session with 60 seconds left, and
-// edits it for 20. Put must send neither "never" nor 60, but 40. So a *loaded* number stands for a deadline,
-// and belongs to its key. A number that the user has *edited* counts from the Put.
+// edits it for 20. After Put, it must have neither forever nor 60 seconds to live, but 40. So a *loaded*
+// number stands for a deadline, and belongs to its key. A number that the user has *edited* counts from the
+// Put.
 
 // @ts-check
+
+/** About 31,700 years. Ten times as many would no longer fit in a number exactly, as milliseconds. */
+const TTL_SECONDS_MAX = 1e12;
 
 const ttlField = /** @type {HTMLInputElement} */ (byId("ttl"));
 
@@ -49,7 +53,11 @@ function deadlineOf({ text, isEdited, deadline }) {
   if (!/^\d+$/.test(digits) || Number(digits) === 0) {
     throw new Error("the seconds to live must be a whole number above 0, or empty for no expiry");
   }
-  return Date.now() + Number(digits) * 1000;
+  if (Number(digits) > TTL_SECONDS_MAX) {
+    const limit = formatNumber(TTL_SECONDS_MAX);
+    throw new Error(`the seconds to live must be at most ${limit}, or empty for no expiry`);
+  }
+  return { at: Date.now() + Number(digits) * 1000, endMs: null };
 }
 
 /** Notes that `ttl` has been stored as `deadline`. What the user has typed since then remains an edit. */

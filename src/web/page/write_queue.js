@@ -4,6 +4,10 @@
 // the delete, and be deleted too. So a write waits for the earlier writes of its key, and so does Get.
 // Different keys never wait for each other.
 //
+// A write must not replace a value that the user has not seen, so it needs the revision that the page
+// *knows*. At first, that is the one in the form. But a Put that waits for the user's earlier Put must expect
+// the result of that one. So the waiting writes of a key share `known`, and each updates it.
+//
 // A write that times out ends the wait, although it may still take effect after the next write.
 //
 // Every write is shown from its click until it ends, and a failure is reported with its key.
@@ -15,7 +19,7 @@ const STORE = { running: "Storing", done: "Stored", failed: "Could not store" };
 const DELETE = { running: "Deleting", done: "Deleted", failed: "Could not delete" };
 const RESTORE = { running: "Restoring", done: "Restored", failed: "Could not restore" };
 
-/** The writes that have not ended, oldest first, as `{ kind, target, claim, ended }`. */
+/** The writes that have not ended, oldest first, as `{ kind, target, claim, known, ended }`. */
 const pendingWrites = new Set();
 
 function lastPendingWrite(key) {
@@ -29,13 +33,16 @@ function repeatsPendingWrite(kind, target) {
 }
 
 /**
- * Calls the async function `perform` when it is its turn. Returns a promise of what it threw, or of null.
- * `perform` may return a message, which replaces the usual words for a success. A Put passes its `claim`
- * (form.js), so that the next Put can tell whether it would store the same.
+ * Calls the async function `perform` with `known` when it is its turn. Returns a promise of what it threw, or
+ * of null. `perform` may return a message, which replaces the usual words for a success. A Put passes its
+ * `claim` (form.js), so that the next Put can tell whether it would store the same.
  */
 function enqueueWrite(kind, target, perform, claim = null) {
-  const write = { kind, target, claim };
-  write.ended = runWriteAfter(lastPendingWrite(target.key), write, perform);
+  const previousWrite = lastPendingWrite(target.key);
+  const known = previousWrite?.known ?? { revision: isCurrentKey(target.key) ? loadedRevision : undefined };
+
+  const write = { kind, target, claim, known };
+  write.ended = runWriteAfter(previousWrite, write, perform);
   pendingWrites.add(write);
   return write.ended;
 }
@@ -47,7 +54,7 @@ async function runWriteAfter(previousWrite, write, perform) {
 
   let failure = null;
   try {
-    reportSuccess(report, await perform());
+    reportSuccess(report, await perform(write.known));
   } catch (error) {
     reportFailure(report, error);
     failure = error;

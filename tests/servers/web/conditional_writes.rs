@@ -175,9 +175,16 @@ fn without_raft_a_node_with_peers_refuses_a_conditional_write() {
     assert_eq!(refused.status, 400, "{refused:?}");
     assert_has(refused.text(), "--raft");
 
-    // Nor is the write forwarded, which would drop its condition.
+    // The proxy passes the condition on, so the other node refuses too.
     let seed_id = replication_field(&seed, "node_id");
-    http::check(node.port, &format!("PUT /nodes/{seed_id}/keys/k | If-None-Match: * -> 501"));
+    http::check(
+        node.port,
+        &format!(
+            "PUT /nodes/{seed_id}/keys/k | If-None-Match: *    -> 400 …--raft…
+             DELETE /nodes/{seed_id}/keys/k | If-Match: \"0\"  -> 400 …--raft…
+             GET /nodes/{seed_id}/keys/k | If-None-Match: *    -> 501"
+        ),
+    );
 }
 
 /// A new cluster numbers its versions from the start again.

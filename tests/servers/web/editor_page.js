@@ -116,3 +116,22 @@ window.advanceClock = seconds => {
   const previousNow = Date.now;
   Date.now = () => previousNow() + seconds * 1000;
 };
+
+/** Sends a request as another client. The page's own code cannot run until the response has arrived. */
+window.sendAtOnce = (method, url, body) => {
+  const request = new XMLHttpRequest();
+  request.open(method, url, false);
+  request.send(body);
+};
+
+/** Calls `action` with the URL of the page's next write, just before that write is sent. */
+window.beforeNextWrite = action => {
+  const previousFetch = window.fetch;
+  window.fetch = (url, options) => {
+    if (["PUT", "DELETE"].includes(options?.method)) {
+      window.fetch = previousFetch;
+      action(url);
+    }
+    return previousFetch(url, options);
+  };
+};

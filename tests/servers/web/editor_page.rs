@@ -1,7 +1,8 @@
 //! Drives the editor of a node's page, and holds back its responses. See also `editor_page.js`.
 //!
-//! The cluster has two nodes whose link is cut, so their data shows where each write has gone.
-//! Clicks and typing come from a script, which is many times faster than WebDriver's mouse.
+//! By default, the cluster has two nodes whose link is cut, so their data shows where each write
+//! has gone. Clicks and typing come from a script, which is many times faster than WebDriver's
+//! mouse.
 
 use crate::common::browser::Browser;
 use crate::common::{FAULT_INJECTION, Node, RawConnection, start_in_memory, wait_until};
@@ -12,7 +13,9 @@ pub struct EditorPage {
     pub local: RawConnection,
     /// A connection to the other node.
     pub remote: RawConnection,
-    nodes: [Node; 2],
+    local_port: u16,
+    node_count: usize,
+    _nodes: Vec<Node>,
 }
 
 impl EditorPage {
@@ -22,7 +25,20 @@ impl EditorPage {
         for node in &nodes {
             node.set_partitioned(true);
         }
-        Some(EditorPage { browser, local: nodes[0].connect(), remote: nodes[1].connect(), nodes })
+        let page = EditorPage::with_ports(browser, nodes[0].port, nodes[1].port);
+        Some(EditorPage { _nodes: nodes.into(), ..page })
+    }
+
+    /// Uses nodes that the caller has started. For a single node, the two ports are the same.
+    pub fn with_ports(browser: Browser, local_port: u16, remote_port: u16) -> EditorPage {
+        EditorPage {
+            browser,
+            local: RawConnection::connect(local_port),
+            remote: RawConnection::connect(remote_port),
+            local_port,
+            node_count: if local_port == remote_port { 1 } else { 2 },
+            _nodes: Vec::new(),
+        }
     }
 
     /// Gives both nodes the values `k=old` and `other=safe`, and shows `k` on a fresh page.
@@ -30,15 +46,20 @@ impl EditorPage {
         self.local.check("MSET k old other safe -> +OK");
         self.remote.check("MSET k old other safe -> +OK");
 
-        self.browser.open(self.nodes[0].port);
+        self.open();
+        self.load("k");
+    }
+
+    /// Opens a fresh page. The store must not be empty.
+    pub fn open(&self) {
+        self.browser.open(self.local_port);
         self.browser.run(include_str!("editor_page.js"));
-        wait_until("the page shows both nodes and the keys", || {
+        wait_until("the page shows all nodes and the keys", || {
             // The page itself would poll the second node only after a second.
             let script = "for (const node of nodes) { pollNode(node); }
-                          return byId('node-select').length === 2 && keyList.keys.length > 0;";
-            self.browser.run(script) == true
+                          return keyList.keys.length > 0 && byId('node-select').length;";
+            self.browser.run(script) == self.node_count
         });
-        self.load("k");
     }
 
     /// Clicks a key in the list, without waiting for its value.
@@ -84,7 +105,7 @@ impl EditorPage {
         self.wait_until_idle();
     }
 
-    fn wait_until_idle(&self) {
+    pub fn wait_until_idle(&self) {
         self.browser.wait_until("isIdle()");
     }
 

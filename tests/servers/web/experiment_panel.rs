@@ -30,6 +30,11 @@ pub fn open_experiment(browser: &Browser, button: &str) {
     browser.click(button);
 }
 
+/// Returns the key that the open experiment writes, which is a new one each time.
+pub fn experiment_key(browser: &Browser) -> String {
+    browser.eval("activeExperiment.key").as_str().expect("an experiment is open").to_string()
+}
+
 /// Clicks the current step's button as soon as its premise holds.
 #[track_caller]
 pub fn press_step_button(browser: &Browser) {

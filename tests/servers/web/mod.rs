@@ -15,7 +15,8 @@
 //! - The page's editor stores exactly what the user meant, under the right key: `page.rs`.
 //! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
 //! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
-//! - The page leaves Enter and Escape to an input method that composes: `page_input_method.rs`.
+//! - The editor overwrites no value that the user has not seen: `page_other_clients.rs`.
+//! - The page leaves Enter to an input method that composes: `page_input_method.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - No preview, narrow cell or translator distorts a value: `page_values.rs`.
 //! - Only the user changes the node to which the editor sends: `page_node_choice.rs`.
@@ -54,6 +55,7 @@ mod page_input_method;
 mod page_late_responses;
 mod page_layout;
 mod page_node_choice;
+mod page_other_clients;
 mod page_safeguards;
 mod page_status;
 mod page_table;

@@ -9,7 +9,7 @@
 //! | `none` | never say "differs", despite busy keys, deletes, expiry, lag and scrolling |
 //! | `cut` | say "differs" if copies stay unequal, however often they change |
 //! | `stalled`, with links that look live | say "differs" if a copy stays behind |
-//! | `dead`, `hanging`, `old` | have no copy of that node, and not speak for all nodes |
+//! | `dead`, `hanging` | have no copy of that node, and not speak for all nodes |
 //!
 //! With any fault, it must not call unequal copies the same, and must find agreement in the end.
 
@@ -33,7 +33,7 @@ fn every_verdict_is_true_of_its_history() {
 
     let first_seed = seed_or(1);
     for mode in ["eventual", "raft"] {
-        for fault in ["none", "cut", "stalled", "dead", "hanging", "old"] {
+        for fault in ["none", "cut", "stalled", "dead", "hanging"] {
             let mut unequal_count = 0;
             let mut lasting_count = 0;
 

@@ -1,11 +1,10 @@
 //! An input method composes a Japanese, Chinese or Korean word from several key presses. Enter
-//! accepts that word, and Escape drops it, so a node's page must not act on these keys meanwhile.
+//! accepts that word, so a node's page must not act on that key meanwhile.
 
 use serde_json::json;
 
-use super::experiment_panel::open_experiment;
+use crate::common::Server;
 use crate::common::browser::Browser;
-use crate::common::{FAULT_INJECTION, Server, start_in_memory};
 
 /// The key code with which a browser reports a key that an input method has handled.
 const INPUT_METHOD_CODE: u32 = 229;
@@ -20,21 +19,8 @@ struct Key {
     modifiers: u32,
 }
 
-const ESCAPE: Key = Key { name: "Escape", code: 27, text: "", modifiers: 0 };
 const ENTER: Key = Key { name: "Enter", code: 13, text: "\r", modifiers: 0 };
 const CTRL_ENTER: Key = Key { text: "", modifiers: 2, ..ENTER };
-
-#[test]
-#[ignore = "drives a browser"]
-fn escape_closes_an_experiment_unless_it_ends_a_word() {
-    let Some(browser) = Browser::start() else { return };
-    let nodes = start_in_memory::<2>(&[FAULT_INJECTION]);
-    browser.open(nodes[0].port);
-    open_experiment(&browser, "#conflict-experiment");
-    browser.click("#value");
-
-    assert_acts_only_outside_a_word(&browser, ESCAPE, "byId('experiment').hidden");
-}
 
 #[test]
 #[ignore = "drives a browser"]

@@ -129,6 +129,7 @@ fn a_put_is_ignored_only_if_it_repeats_the_last_waiting_write() {
     for (steps, sent_values) in transcript_steps(STEPS_AND_SENT_VALUES) {
         page.reset();
         page.agree_to("Discard them?");
+        page.agree_to("Overwrite it");
         page.local.check("SET k old EX 1000 -> +OK");
         page.press("get");
         page.enter("value", "A");

@@ -134,6 +134,29 @@ fn no_button_moves_when_keys_come_go_or_differ() {
     assert_eq!(positions_on_each_screen(&browser, "#pager button"), pager_at_first);
 }
 
+#[test]
+#[ignore = "drives a browser"]
+fn a_click_on_a_key_scrolls_only_if_the_editor_is_below_the_table() {
+    const IS_EDITOR_IN_VIEW: &str = "['name', 'value', 'put']
+        .map(id => byId(id).getBoundingClientRect())
+        .every(({ top, bottom }) => top >= 0 && bottom <= innerHeight)";
+
+    let Some(browser) = Browser::start() else { return };
+    let nodes = start_in_memory::<3>(&[]);
+    put_all(&nodes[0], (0..30).map(|i| format!("key{i:02} v")));
+    browser.open(nodes[0].port);
+
+    resize(&browser, LAPTOP);
+    browser.select_first_key("key00");
+    assert_eq!(browser.eval("scrollY"), 0);
+
+    resize(&browser, PHONE);
+    assert_eq!(browser.eval(IS_EDITOR_IN_VIEW), false);
+    browser.select_first_key("key00");
+    browser.wait_for_value("v");
+    assert_eq!(browser.eval(IS_EDITOR_IN_VIEW), true);
+}
+
 /// The roles and the header change seconds after a cut, while the user aims at something.
 #[test]
 #[ignore = "drives a browser"]
@@ -236,48 +259,13 @@ fn check_that_a_screen_reader_gets_a_table(browser: &Browser, nodes: &[Node]) {
 }
 
 fn check_that_text_stands_out_in_every_theme(browser: &Browser) {
-    /// What the Web Content Accessibility Guidelines ask of small text.
-    const CONTRAST_MIN: f64 = 4.5;
+    // A contrast theme would remove this mark, had the page not opted out.
+    let features = json!({ "features": [{ "name": "forced-colors", "value": "active" }] });
+    browser.devtools("Emulation.setEmulatedMedia", &features);
+    let mark = browser.eval("getComputedStyle(document.querySelector('.divergent')).boxShadow");
+    assert_has(mark.as_str().unwrap(), "inset");
 
-    /// Returns the lowest contrast ratio between a text in the table and its background. A canvas
-    /// converts any notation of a colour to sRGB.
-    const LOWEST_CONTRAST: &str = "
-        const canvas = new OffscreenCanvas(1, 1).getContext('2d');
-        const luminance = (...layers) => {
-          for (const colour of layers) {
-            canvas.fillStyle = colour;
-            canvas.fillRect(0, 0, 1, 1);
-          }
-          const [red, green, blue] = [...canvas.getImageData(0, 0, 1, 1).data]
-            .map(byte => ((byte / 255 + 0.055) / 1.055) ** 2.4);
-          return 0.2126 * red + 0.7152 * green + 0.0722 * blue + 0.05;
-        };
-        for (const flash of document.getAnimations()) {
-          flash.finish();
-        }
-        const texts = document.querySelectorAll('#keys :is(span, code, small, .verdict)');
-        return Math.min(...[...texts].map(text => {
-          const layers = [byId('data'), text.closest('td, button')];
-          const back = luminance(...layers.map(layer => getComputedStyle(layer).backgroundColor));
-          const front = luminance(getComputedStyle(text).color);
-          return Math.max(front / back, back / front);
-        }));";
-
-    for (name, value) in [
-        ("forced-colors", "active"),
-        ("prefers-color-scheme", "dark"),
-        ("prefers-color-scheme", "light"),
-    ] {
-        let features = json!({ "features": [{ "name": name, "value": value }] });
-        browser.devtools("Emulation.setEmulatedMedia", &features);
-
-        let contrast = browser.run(LOWEST_CONTRAST).as_f64().unwrap();
-        assert!(contrast >= CONTRAST_MIN, "{name}: {value} has a contrast of {contrast}");
-
-        // A contrast theme would remove this mark, had the page not opted out.
-        let mark = browser.eval("getComputedStyle(document.querySelector('.divergent')).boxShadow");
-        assert_has(mark.as_str().unwrap(), "inset");
-    }
+    browser.assert_all_text_is_readable();
 }
 
 fn check_that_the_keyboard_opens_a_key(browser: &Browser) {
@@ -312,7 +300,7 @@ fn check_that_names_leave_out_only_what_all_share(browser: &Browser) {
 
 fn check_that_an_experiment_shows_its_row(browser: &Browser) {
     const IS_ROW_IN_VIEW: &str = "(() => {
-        const cell = document.querySelector('#keys [data-key=colour] .copy');
+        const cell = document.querySelector('#keys [data-key^=colour] .copy');
         const { left, top, bottom } = cell.getBoundingClientRect();
         const isShownAt = y => cell.contains(document.elementFromPoint(left + 5, y));
         return isShownAt(top + 2) && isShownAt(bottom - 2);

@@ -1,0 +1,199 @@
+//! The editor of a node's page beside another client, tested in a real browser. Put, Delete and Undo
+//! spare a value that the user has not seen, and the form follows what the other client does.
+
+use super::editor_page::EditorPage;
+use crate::common::browser::Browser;
+use crate::common::{RaftCluster, Server, assert_has, assert_like, start_in_memory};
+
+#[test]
+#[ignore = "drives a browser"]
+fn a_single_node_loses_no_write_of_another_client() {
+    let Some(browser) = Browser::start() else { return };
+    let server = Server::start(&[]);
+    let mut page = EditorPage::with_ports(browser, server.port, server.port);
+
+    check_every_mode(&mut page);
+    check_that_a_write_just_before_the_request_survives(&mut page);
+    check_that_a_resent_delete_keeps_its_copy(&mut page);
+    check_that_an_expiry_is_not_called_a_delete(&mut page);
+}
+
+/// The requests go through the proxy of the page's node, to a follower.
+#[test]
+#[ignore = "drives a browser"]
+fn raft_mode_loses_no_write_of_another_client() {
+    let Some(browser) = Browser::start() else { return };
+    let cluster = RaftCluster::start_together(2, &["--election-timeout=2500"]);
+    let mut page = EditorPage::with_ports(browser, cluster[0].port, cluster[1].port);
+
+    check_every_mode(&mut page);
+    check_that_a_write_just_before_the_request_survives(&mut page);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn eventual_mode_reads_again_before_it_overwrites() {
+    let Some(browser) = Browser::start() else { return };
+    let nodes = start_in_memory::<2>(&[]);
+    let mut page = EditorPage::with_ports(browser, nodes[0].port, nodes[1].port);
+
+    check_every_mode(&mut page);
+
+    // A node that cannot be read may still accept a write.
+    show_old_value(&mut page);
+    page.enter("value", "mine");
+    page.click_and_hold("put", "GET", "fails");
+    page.release();
+    assert_like(page.take_questions(), "“k” could not be read (no leader)…Store it anyway?");
+    page.remote.expect_value("k", "old");
+    page.enter("value", "old");
+}
+
+fn check_every_mode(page: &mut EditorPage) {
+    check_that_a_write_just_before_the_click_is_asked_about(page);
+    check_that_the_users_own_writes_are_not_asked_about(page);
+    check_that_an_empty_form_follows_the_key(page);
+    check_that_edits_keep_the_exact_deadline(page);
+}
+
+fn check_that_a_write_just_before_the_click_is_asked_about(page: &mut EditorPage) {
+    for (button, question, result) in
+        [("put", "Overwrite it?", "'mine'"), ("delete", "Delete it anyway?", "nil")]
+    {
+        show_old_value(page);
+        if button == "put" {
+            page.enter("value", "mine");
+        }
+
+        press_after_another_write(page, button);
+        assert_eq!(page.take_questions(), format!("“k” has changed since you read it. {question}"));
+        page.remote.expect_value("k", "theirs");
+
+        page.agree_to(question);
+        press_after_another_write(page, button);
+        assert_eq!(page.remote.query("GET k"), result);
+    }
+
+    // Undo brings back the value that was deleted, and not the one that the form showed.
+    page.press("undo");
+    page.remote.expect_value("k", "theirs");
+
+    page.enter("name", "unread");
+    press_after_another_write(page, "put");
+    assert_has(page.take_questions(), "“unread” has a value that you have not read.");
+    page.remote.expect_value("unread", "theirs");
+}
+
+fn check_that_the_users_own_writes_are_not_asked_about(page: &mut EditorPage) {
+    show_old_value(page);
+
+    page.enter("value", "first");
+    page.click_and_hold("put", "PUT", "succeeds");
+    page.agree_to("Discard them?");
+    page.click("delete");
+    page.enter("value", "second");
+    page.click("put");
+    page.enter("value", "third");
+    page.click("put");
+    page.release();
+
+    assert_eq!(page.take_questions(), "Your changes have not been stored. Discard them?");
+    page.remote.expect_value("k", "third");
+}
+
+fn check_that_an_empty_form_follows_the_key(page: &mut EditorPage) {
+    show_old_value(page);
+
+    page.press("delete");
+    assert_eq!(page.messages(), "Deleted.");
+    page.remote.set("k", "back");
+    page.browser.wait_for_value("back");
+    assert_eq!(page.messages(), "4 bytes");
+
+    page.enter("name", "late");
+    page.press("get");
+    assert_has(page.messages(), "no such key");
+    page.remote.set("late", "here");
+    page.browser.wait_for_value("here");
+}
+
+fn check_that_edits_keep_the_exact_deadline(page: &mut EditorPage) {
+    show_old_value(page);
+    page.enter("ttl", "1000");
+    page.press("put");
+    let deadline = page.remote.query("PEXPIRETIME k");
+
+    // The first edit has the deadline from a write, and the second has it from a read.
+    for value in ["first", "second"] {
+        page.enter("value", value);
+        page.press("put");
+        page.remote.expect_value("k", value);
+        assert_eq!(page.remote.query("PEXPIRETIME k"), deadline);
+        page.press("get");
+    }
+    page.press("delete");
+    page.press("undo");
+    assert_eq!(page.remote.query("PEXPIRETIME k"), deadline);
+
+    // The latest time that a node stores is more than a number in JavaScript holds exactly.
+    page.remote.check(&format!("SET k old PXAT {} -> +OK", i64::MAX));
+    page.press("get");
+    page.enter("value", "far");
+    page.press("put");
+    page.remote.expect_value("k", "far");
+    page.remote.check(&format!("PEXPIRETIME k -> :{}", i64::MAX));
+}
+
+/// No read can notice such a write. Only the node can, by checking a condition.
+fn check_that_a_write_just_before_the_request_survives(page: &mut EditorPage) {
+    for (button, failure) in [("put", "store"), ("delete", "delete"), ("undo", "restore")] {
+        show_old_value(page);
+        if button == "undo" {
+            page.press("delete");
+        }
+
+        page.browser.run("beforeNextWrite(url => sendAtOnce('PUT', url, 'theirs'))");
+        page.press(button);
+
+        page.remote.expect_value("k", "theirs");
+        assert_has(page.messages(), &format!("Could not {failure} “k”: the key has changed"));
+    }
+}
+
+/// The first attempt deletes the key, so the condition of the second one fails.
+fn check_that_a_resent_delete_keeps_its_copy(page: &mut EditorPage) {
+    show_old_value(page);
+
+    page.browser.run("beforeNextWrite(url => sendAtOnce('DELETE', url))");
+    page.press("delete");
+    page.press("undo");
+
+    page.remote.expect_value("k", "old");
+}
+
+fn check_that_an_expiry_is_not_called_a_delete(page: &mut EditorPage) {
+    show_old_value(page);
+
+    page.enter("ttl", "1");
+    page.press("put");
+
+    page.browser.wait_for_text("#editor-message", "The value has expired.");
+    assert_eq!(page.field("value"), "");
+    assert_ne!(page.browser.text("#records pre"), "deleted");
+}
+
+/// Opens a fresh page, which has read `k=old` from the remote node, and sends its writes there.
+fn show_old_value(page: &mut EditorPage) {
+    page.remote.set("k", "old");
+    page.open();
+    page.browser.run("if (nodes.length > 1) { chooseOtherNode(); }");
+    page.load("k");
+}
+
+/// Another client stores `theirs`. The click follows in the same script, so no poll comes between.
+fn press_after_another_write(page: &EditorPage, button: &str) {
+    page.browser.run(&format!(
+        "sendAtOnce('PUT', urlOf(currentTarget()), 'theirs'); byId('{button}').click()"
+    ));
+    page.wait_until_idle();
+}
