@@ -63,10 +63,10 @@ pub fn print_stderr(text: &str) {
 /// Returns whether a terminal that was not in raw mode may have dropped a part of `line`.
 ///
 /// Such a terminal drops what exceeds its limit, and leaves no sign of that. If the user then
-/// presses Backspace, the line is shorter than the limit, and still lacks its end. So a line of
-/// half the limit is already in doubt.
+/// presses Backspace, the line is shorter than the limit, and still lacks its end. No length tells
+/// that line from an intact one, so the last eighth counts as cut: on Linux, 512 key presses.
 pub fn may_be_cut_by_terminal(line: &[u8]) -> bool {
-    line.len() > TERMINAL_LINE_BYTES_MAX / 2
+    line.len() > TERMINAL_LINE_BYTES_MAX - TERMINAL_LINE_BYTES_MAX / 8
 }
 
 impl<S: Read> Read for Blocking<S> {

@@ -16,7 +16,7 @@ fn long_values() -> Vec<String> {
     }
 
     let value = "x".repeat(5_000);
-    vec![value.clone(), value + &BACKSPACE.repeat(20)]
+    vec![value.clone(), value + &BACKSPACE.repeat(500)]
 }
 
 #[test]
@@ -46,8 +46,9 @@ fn stdin_at_a_terminal_stores_no_cut_value() {
         fixture.server.connect().check("DBSIZE -> :0");
     }
 
-    // The limit is on each line, and not on the value.
-    let lines = "a line of a certificate\n".repeat(300);
+    // The limit is on each line, and not on the value. A long token fits within it.
+    let token = "x".repeat(if cfg!(target_os = "linux") { 3_584 } else { 896 });
+    let lines = "a line of a certificate\n".repeat(300) + &token + "\n";
     let mut terminal = Terminal::start(&command);
     terminal.type_keys(&format!("{lines}{CTRL_D}"));
     terminal.finish();
@@ -75,6 +76,6 @@ fn the_editor_stores_no_line_that_was_cut_before_the_prompt() {
         terminal.wait_for("> ");
         terminal.type_keys(&format!("PUT token {value}\r"));
         terminal.wait_for("Response: OK");
-        assert!(fixture.read_value("token").len() >= 4_980);
+        assert!(fixture.read_value("token").len() >= 4_500);
     }
 }
