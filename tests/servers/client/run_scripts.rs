@@ -56,12 +56,13 @@ fn a_mistyped_verbose_option_is_not_taken_for_the_version_option() {
 }
 
 #[test]
-fn after_a_command_the_version_option_is_a_key_or_a_value() {
+fn after_a_command_the_version_option_is_refused_or_is_a_key_or_a_value() {
     let server = Server::start(&[]);
+    run_client(server.port, "PUT k --version").expect(2, "", "…put -- before the command…");
 
     for word in ["--version", "-V"] {
-        run_client(server.port, &format!("PUT {word} {word}")).expect(0, "OK\n", "");
-        run_client(server.port, &format!("GET {word}")).expect(0, &format!("{word}\n"), "");
+        run_client(server.port, &format!("-- PUT {word} {word}")).expect(0, "OK\n", "");
+        run_client(server.port, &format!("-- GET {word}")).expect(0, &format!("{word}\n"), "");
     }
 }
 
