@@ -48,11 +48,23 @@ fn directories_of_earlier_releases_open_with_all_data() {
             // first one wrote.
             let copy = Node::copy_of(&format_folder(format).join(directory));
             for start in 1..=2 {
-                let contents = open_and_read_contents(&copy.directory());
+                let contents = open_and_read_contents(&copy.directory(), Configuration::default());
                 assert!(contents == expected, "{format}/{directory} differs at start {start}");
             }
         }
     }
+}
+
+/// The log has changes of expiry that have won, and later ones that have lost to a peer's write.
+#[test]
+fn stored_changes_of_expiry_keep_their_order() {
+    let copy = Node::copy_of(&format_folder("touches").join("member"));
+
+    // A member opens only with the port on which it last ran. Nothing listens there.
+    let configuration = Configuration { port: 8410, ..Configuration::default() };
+    let contents = open_and_read_contents(&copy.directory(), configuration);
+
+    assert_eq!(contents, read_expected_contents("touches", "member.json"));
 }
 
 /// The cluster runs in its own network namespace, where the addresses stored in the directories
@@ -148,8 +160,8 @@ fn decode_base64(text: &str) -> Vec<u8> {
 }
 
 /// Opens a data directory as a server does, but dials no peer. Returns all keys and their values.
-fn open_and_read_contents(directory: &Path) -> Contents {
-    let node = open_node(directory, Configuration::default());
+fn open_and_read_contents(directory: &Path, configuration: Configuration) -> Contents {
+    let node = open_node(directory, configuration);
     node.serving.open();
     let mut state = ConnectionState::default();
 
