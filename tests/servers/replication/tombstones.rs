@@ -70,7 +70,8 @@ fn a_node_with_members_keeps_tombstones_before_it_has_links() {
     a.kill();
 
     // A node that is opened through the library has no links until a server starts them.
-    let reopened = open_node(&a.directory(), Configuration::default());
+    let configuration = Configuration { port: a.port, ..Configuration::default() };
+    let reopened = open_node(&a.directory(), configuration);
     assert!(!reopened.serving.is_open(), "clients must wait until the links have started");
     reopened.serving.open();
     let result = reopened.execute(&Operation::delete(b"k"), &mut ConnectionState::default());

@@ -111,7 +111,8 @@ pub fn a_full_member_list_drops_in_memory_nodes_that_have_ended(cluster: &mut Cl
 }
 
 /// The in-memory node C is cut off for much longer than the grace period, while a client deletes a
-/// key that C has. To A and B, that looks just like a pause.
+/// key that C has. To A and B, that looks just like a pause. They remember C even if they are in
+/// memory too, and restart in turn.
 pub fn a_silent_in_memory_member_brings_no_deleted_key_back(cluster: &mut Cluster) {
     let storage = if cluster.seed & 1 == 1 { Durable } else { InMemory };
     cluster.start_full_mesh(&[storage, storage, InMemory]);
@@ -122,6 +123,12 @@ pub fn a_silent_in_memory_member_brings_no_deleted_key_back(cluster: &mut Cluste
     cluster.partition(C, &[A, B]);
     cluster.delete(A, "a");
     cluster.put(C, "c");
+    for index in [A, B] {
+        cluster.run_for(20_000, 100);
+        cluster.crash(index);
+        cluster.restart(index);
+    }
+    cluster.run_for(20_000, 100);
     cluster.run_for(10 * TOMBSTONE_GRACE_MS, 1_000);
     assert!(cluster.nodes[A].knows(cluster.nodes[C].id()), "A has dropped C");
 
