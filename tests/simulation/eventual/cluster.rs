@@ -147,6 +147,7 @@ impl Cluster {
             }
         }
 
+        self.fsync_first_copies();
         self.check_invariants();
     }
 

@@ -67,6 +67,8 @@ pub struct Disk {
     pub last_fsync_ms: u64,
     /// If false, the node fsyncs only before it tells a peer what it has.
     pub fsyncs_every_second: bool,
+    /// Whether the saved member list said at the last tick that the node needs a bootstrap.
+    was_bootstrapping: bool,
 }
 
 /// The machine and data for a second process with the same node id as a running one.
@@ -150,6 +152,7 @@ impl Cluster {
             dropped_tombstones: Vec::new(),
             last_fsync_ms: 0,
             fsyncs_every_second: self.net.one_in(2),
+            was_bootstrapping: true,
         }
     }
 
@@ -179,6 +182,19 @@ impl Cluster {
 
             let is_due = self.net.now_ms >= disk.last_fsync_ms + FSYNC_INTERVAL_MS;
             if node.is_up && disk.fsyncs_every_second && is_due {
+                self.fsync(index);
+            }
+        }
+    }
+
+    /// Does the fsync with which a server ends its bootstrap (`src/replication/member_storage.rs`).
+    pub fn fsync_first_copies(&mut self) {
+        for index in self.indexes() {
+            let Some(disk) = &mut self.nodes[index].machine.disk else { continue };
+            let is_bootstrapping = disk.lock_membership().needs_bootstrap;
+
+            if std::mem::replace(&mut disk.was_bootstrapping, is_bootstrapping) && !is_bootstrapping
+            {
                 self.fsync(index);
             }
         }

@@ -78,9 +78,9 @@ impl World<'_> {
     }
 
     /// Excuses the deletes that an *outsider* has missed: a node for which the cluster keeps no
-    /// tombstones, but which may still rejoin it. There are two kinds. An in-memory node is
-    /// presumed dead after a partition of the grace period, and a forgotten node can return if its
-    /// ban is lost.
+    /// tombstones, but which may still rejoin it. There are two kinds. An in-memory node that is
+    /// cut off for the grace period may be unknown to peers that have lost their member lists
+    /// meanwhile, and a forgotten node can return if its ban is lost.
     pub(super) fn excuse_deletes_missed_by_outsiders(&mut self, name: ClusterName) {
         let nodes = self.nodes_of(name);
         let now_ms = self.cluster.net.now_ms;
@@ -94,16 +94,16 @@ impl World<'_> {
             let node = &self.cluster.nodes[index];
             let is_partitioned = nodes.iter().any(|&peer| !self.cluster.net.can_reach(index, peer));
 
-            let mut is_presumed_dead = false;
+            let mut may_be_unknown = false;
             if node.is_up && !node.is_durable() && is_partitioned {
                 let since_ms = *self.partitioned_since_ms.entry(index).or_insert(now_ms);
-                is_presumed_dead = now_ms >= since_ms + TOMBSTONE_GRACE_MS;
+                may_be_unknown = now_ms >= since_ms + TOMBSTONE_GRACE_MS;
             } else {
                 self.partitioned_since_ms.remove(&index);
             }
 
             let may_evade_ban = node.machine.is_forgotten && self.may_have_lost_bans.contains(name);
-            if is_presumed_dead || may_evade_ban {
+            if may_be_unknown || may_evade_ban {
                 let store = Arc::clone(&node.store);
                 self.excuse_deletes_undone_by(name, &store);
             }
