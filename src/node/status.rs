@@ -1,8 +1,7 @@
 //! What an operator can ask a node about its cluster, and tell it to do with another node.
 
 use crate::base::types::NodeId;
-
-pub use crate::peers::link::status::{PeerStatus, RaftPeer};
+use crate::peers::link::status::PeerStatus;
 
 // The values of `Status::role`. Redis's clients match on them.
 pub(crate) const MASTER: &str = "master";

@@ -3,7 +3,7 @@
 //! A key may contain any bytes, but a URL may not. The key `a/b ü` therefore has the path
 //! `/keys/a%2Fb%20%C3%BC`.
 
-pub(super) use crate::protocol::percent::percent_decode;
+use crate::protocol::percent::percent_decode;
 
 /// Splits a query such as `prefix=a&stale` into its parameters, and skips empty ones.
 pub(super) fn query_parameters(query: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use super::records::{RaftRecord, decode_records, encoded_records};
 use crate::base::hasher::KeyHashBuilder;
+use crate::base::key_prefix::split_stored_key;
 use crate::base::types::{Index, Term};
 use crate::command::operation::atomic::WriteSet;
 use crate::raft::{Entry, EntryId};
-use crate::store::databases::split_stored_key;
 use crate::store::record::Record;
 use crate::store::version::Version;
 

@@ -7,6 +7,6 @@
 //! | [`command_info`] | `COMMAND`, which describes the other commands |
 //! | [`redis_cluster`] | `CLUSTER`, which presents the nodes as a Redis Cluster |
 
-pub mod client_setup;
+pub(crate) mod client_setup;
 pub(super) mod command_info;
 pub(crate) mod redis_cluster;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use super::*;
+use crate::base::key_prefix::stored_key;
 use crate::base::random::Random;
 use crate::base::types::LogPosition;
 use crate::base::uneven::uneven_len;
@@ -14,7 +15,6 @@ use crate::raft::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Entry, Membership, Payload, PersistentState,
     Replica, WaitOutcome,
 };
-use crate::store::databases::stored_key;
 
 const FOLLOWER_ID: NodeId = 2;
 
