@@ -2,6 +2,8 @@
 //! then say so in one line, with what would make one. A stopping node also says how to undo a join
 //! that has become a burden. All of that advice works.
 
+use std::fs;
+
 use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;
@@ -39,21 +41,41 @@ fn a_node_that_stays_separate_names_the_command_that_joins_it() {
 
 #[test]
 fn a_neighbour_that_would_refuse_the_node_is_not_advised_as_its_peer() {
-    const CASES: [(&str, &str); 2] = [
-        ("--raft", "runs in the other mode\n"),
+    const CASES: [(&str, &str); 3] = [
+        ("--raft --data-dir DIR", "runs in the other mode\n"),
         ("--cluster other", "has another --cluster name\n"),
+        ("--bind 0.0.0.0 --insecure", "accepts no peers\n"),
     ];
 
     in_threads(CASES.len(), |index| {
-        let (option, reason) = CASES[index];
+        let (options, reason) = CASES[index];
         let Some(machine) = ScriptMachine::create() else { return };
-        let directories = TempDir::new().unwrap();
-        let _refusing = start_on_disk(&machine, &directories, 8080, &[option]);
+        let directory = TempDir::new().unwrap();
+        let options = options.replace("DIR", &directory.path().display().to_string());
+        let refusing = machine.start(&format!("8080 {options}"));
 
         let node = machine.start("8081");
 
         node.wait_for_log(&format!("{SEPARATE}{reason}"));
+        assert_eq!(machine.query(8081, "INCR visits"), "1\n");
+        assert!(!refusing.log().contains("refused"), "{}", refusing.log());
     });
+}
+
+/// Two unrelated stores may well have the same password.
+#[test]
+fn nodes_with_a_password_stay_separate() {
+    let Some(machine) = ScriptMachine::create() else { return };
+    let directory = TempDir::new().unwrap();
+    let password_file = directory.path().join("password");
+    fs::write(&password_file, "a long enough secret").unwrap();
+    let start =
+        |port| machine.start(&format!("{port} --password-file {}", password_file.display()));
+    let _first = start(8080);
+
+    let second = start(8081);
+
+    second.wait_for_log(&format!("{SEPARATE}has a password, like this node"));
 }
 
 /// A node asks its neighbours in the order of their ports, so the line about 8082 comes last.
