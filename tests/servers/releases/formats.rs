@@ -16,7 +16,7 @@ use crate::tools::inspect::listing::{inspect, replay};
 /// Keys and their values.
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-const FORMATS: [&str; 10] = [
+const FORMATS: [&str; 11] = [
     "format-1",
     "format-2",
     "format-2-040385f",
@@ -27,6 +27,7 @@ const FORMATS: [&str; 10] = [
     "format-2-7bcdfb7",
     "format-2-a65cad4",
     "format-2-bff6802",
+    "format-2-027f345",
 ];
 
 /// Each directory of eventual mode, and the file that lists what it must contain.
@@ -72,7 +73,7 @@ fn stored_changes_of_expiry_keep_their_order() {
 #[test]
 fn raft_clusters_of_earlier_releases_open_with_all_data() {
     // Each format, and the first of the three consecutive ports that its directories name.
-    const CLUSTERS: [(&str, u16); 9] = [
+    const CLUSTERS: [(&str, u16); 10] = [
         ("format-2", 7310),
         ("format-2-040385f", 7510),
         ("format-2-bb227d6", 7610),
@@ -82,6 +83,7 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         ("format-2-7bcdfb7", 8110),
         ("format-2-a65cad4", 8210),
         ("format-2-bff6802", 8310),
+        ("format-2-027f345", 8410),
     ];
 
     for (format, first_port) in CLUSTERS {
@@ -161,6 +163,11 @@ fn decode_base64(text: &str) -> Vec<u8> {
 
 /// Opens a data directory as a server does, but dials no peer. Returns all keys and their values.
 fn open_and_read_contents(directory: &Path, configuration: Configuration) -> Contents {
+    // A member opens only with the port of its last run, if its directory has that.
+    let manifest = fs::read_to_string(directory.join("segments")).unwrap_or_default();
+    let port = manifest.lines().find_map(|line| line.strip_prefix("port ")?.parse().ok());
+    let configuration = Configuration { port: port.unwrap_or(0), ..configuration };
+
     let node = open_node(directory, configuration);
     node.serving.open();
     let mut state = ConnectionState::default();
