@@ -4,7 +4,7 @@
 //! needs one too. So the session returns the key still locked, and the caller copies the value
 //! straight from the store into its reply.
 
-use super::cluster_time_ms;
+use crate::base::clock::cluster_time_ms;
 use crate::base::error::Result;
 use crate::command::operation::CurrentValue;
 use crate::store::locked_key::ReadGuard;

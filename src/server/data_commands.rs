@@ -5,11 +5,11 @@
 
 use super::execute::Dispatcher;
 use super::session::ClientSession;
+use crate::base::clock::cluster_time_ms;
 use crate::base::error::Result;
 use crate::base::limits::LARGE_REPLY_BYTES;
 use crate::command::operation::expire_time_or_code;
 use crate::command::{Args, DataCommand, ResultCombiner};
-use crate::node::cluster_time_ms;
 use crate::node::scan::reply_too_long;
 
 impl Dispatcher<'_> {

@@ -30,9 +30,10 @@
 use super::keys::record_json;
 use super::proxy::RESPONSE_BYTES_MAX;
 use super::{http_error, json, url};
+use crate::base::clock::cluster_time_ms;
 use crate::base::error::Result;
 use crate::base::key_prefix::stored_key;
-use crate::node::{ConnectionState, Node, cluster_time_ms};
+use crate::node::{ConnectionState, Node};
 
 /// The most keys that a request may name, which is a whole page of the table.
 const KEYS_MAX: usize = 100;

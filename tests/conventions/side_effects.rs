@@ -71,8 +71,8 @@ fn the_state_machine_has_no_side_effects() {
 fn side_effects_are_recognized() {
     let examples = [
         "crate::base::locks::spawn(name, work);",
-        "let now_ms = crate::base::clock::now_ms();",
-        "let now_ms = super::super::base::clock::now_ms();",
+        "let now_ms = crate::base::clock::cluster_time_ms();",
+        "let now_ms = super::super::base::clock::cluster_time_ms();",
         "use crate::base::random::{Random, random_id};",
         "use std::sync::{Arc, Mutex};",
         "let now = ::std::time::Instant::now();",

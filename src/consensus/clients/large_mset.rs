@@ -8,12 +8,12 @@
 //!
 //! An `MSET` that is forwarded by a follower, or is part of a transaction, takes the normal path.
 
+use crate::base::clock::cluster_time_ms;
 use crate::command::operation::Mutation;
 use crate::command::operation::atomic::evaluate_all;
 use crate::consensus::state_machine::evaluate::OPEN_ENTRY_BYTES_MAX;
 use crate::consensus::state_machine::request::AtomicRequest;
 use crate::consensus::state_machine::unapplied::OpenEntry;
-use crate::store::version::cluster_time_ms;
 
 /// Whether `request` only sets keys, needs no results, and is too large for the open entry.
 #[inline]

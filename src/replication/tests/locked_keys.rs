@@ -3,12 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
+use crate::base::clock::cluster_time_ms;
 use crate::command::operation::{
     Action, Expiry, ExpiryCondition, Mutation, OpResult, Operation, ResultKind,
 };
 use crate::config::Configuration;
 use crate::node::transaction::Watched;
-use crate::node::{ConnectionState, Node, cluster_time_ms};
+use crate::node::{ConnectionState, Node};
 
 const LEASE: &[u8] = b"lease";
 

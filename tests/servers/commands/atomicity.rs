@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use kvstore::clock::now_ms;
+use kvstore::clock::cluster_time_ms;
 use kvstore::command::operation::{Mutation, Operation};
 use kvstore::config::FsyncPolicy;
 use kvstore::node::ConnectionState;
@@ -118,8 +118,8 @@ fn a_delete_of_several_keys_also_removes_those_that_have_not_arrived() {
     assert_ok(&second, "MSET a 1 b 1 c 1");
 
     // The delete must be the later write, and timestamps have a resolution of one millisecond.
-    let written_ms = now_ms();
-    wait_until("the clock advances", || now_ms() > written_ms + CLOCK_MARGIN_MS);
+    let written_ms = cluster_time_ms();
+    wait_until("the clock advances", || cluster_time_ms() > written_ms + CLOCK_MARGIN_MS);
     assert_eq!(query(&first, "DEL a b"), "0");
 
     first.set_partitioned(false);

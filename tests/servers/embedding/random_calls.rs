@@ -10,9 +10,10 @@
 //! `SEED` chooses other arguments.
 
 use kvstore::Node;
+use kvstore::clock::cluster_time_ms;
 use kvstore::command::operation::{Action, Change, Mutation, OpResult, Operation};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use kvstore::node::{ConnectionState, cluster_time_ms};
+use kvstore::node::ConnectionState;
 use kvstore::random::Random;
 
 use super::calls::{KeyLength, Method, make_actions, pick_short_value, value_of};

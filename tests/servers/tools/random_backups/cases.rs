@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kvstore::clock::now_ms;
+use kvstore::clock::cluster_time_ms;
 use kvstore::random::Random;
 
 use crate::common::{MIB, pick};
@@ -153,7 +153,7 @@ impl Case {
         let mut random = Random(seed);
 
         // The target's clock is never behind the source's, so keys can expire in between.
-        let now_ms = now_ms() as i64;
+        let now_ms = cluster_time_ms() as i64;
         let source_time_ms = if source.is_real() { now_ms } else { now_ms - 2 * DAY_MS };
         let mut target_time_ms = now_ms;
         if !target.is_real() {
