@@ -49,7 +49,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
             // first one wrote.
             let copy = Node::copy_of(&format_folder(format).join(directory));
             for start in 1..=2 {
-                let contents = open_and_read_contents(&copy.directory(), Configuration::default());
+                let contents = open_and_read_contents(&copy.directory());
                 assert!(contents == expected, "{format}/{directory} differs at start {start}");
             }
         }
@@ -61,9 +61,7 @@ fn directories_of_earlier_releases_open_with_all_data() {
 fn stored_changes_of_expiry_keep_their_order() {
     let copy = Node::copy_of(&format_folder("touches").join("member"));
 
-    // A member opens only with the port on which it last ran. Nothing listens there.
-    let configuration = Configuration { port: 8410, ..Configuration::default() };
-    let contents = open_and_read_contents(&copy.directory(), configuration);
+    let contents = open_and_read_contents(&copy.directory());
 
     assert_eq!(contents, read_expected_contents("touches", "member.json"));
 }
@@ -162,11 +160,11 @@ fn decode_base64(text: &str) -> Vec<u8> {
 }
 
 /// Opens a data directory as a server does, but dials no peer. Returns all keys and their values.
-fn open_and_read_contents(directory: &Path, configuration: Configuration) -> Contents {
+fn open_and_read_contents(directory: &Path) -> Contents {
     // A member opens only with the port of its last run, if its directory has that.
     let manifest = fs::read_to_string(directory.join("segments")).unwrap_or_default();
     let port = manifest.lines().find_map(|line| line.strip_prefix("port ")?.parse().ok());
-    let configuration = Configuration { port: port.unwrap_or(0), ..configuration };
+    let configuration = Configuration { port: port.unwrap_or(0), ..Configuration::default() };
 
     let node = open_node(directory, configuration);
     node.serving.open();
