@@ -61,7 +61,7 @@ pub fn a_copy_may_come_from_a_node_that_is_no_seed(cluster: &mut Cluster) {
 }
 
 /// C joins while the old member A is down, and crashes while it is sending A the missed writes. B
-/// has them all too, so A must not wait for C, even if C got so far that B has nothing left to send.
+/// has them all too, so A must not wait for C, even if B has nothing left to send.
 pub fn an_old_member_does_not_wait_for_a_dead_newcomer(cluster: &mut Cluster) {
     cluster.start_full_mesh(&[Durable; 2]);
     cluster.run_for(5_000, 50);
