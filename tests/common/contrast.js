@@ -31,7 +31,7 @@ function backdropOf(element) {
   }
 
   const style = getComputedStyle(element);
-  const parent = backdropOf(element.parentElement);
+  const parent = backdropOf(elementBehind(element));
   const opacity = parent.opacity * Number(style.opacity);
 
   // A gradient counts as its first colour, which is its strongest. In a diagram, the rectangles of a row lie
@@ -42,6 +42,14 @@ function backdropOf(element) {
 
   const layers = colours.filter(Boolean).map(colour => ({ colour, opacity }));
   return { layers: [...parent.layers, ...layers], opacity };
+}
+
+/** That is the parent, unless `element` has been positioned below it, like a log entry that was replaced. */
+function elementBehind(element) {
+  const parent = element.parentElement;
+  const hangsBelow = getComputedStyle(element).position === "absolute"
+    && element.getBoundingClientRect().top >= parent.getBoundingClientRect().bottom;
+  return hangsBelow ? parent.parentElement : parent;
 }
 
 function rectanglesBehind(element) {
