@@ -1,5 +1,5 @@
-//! The editor of a node's page beside another client, tested in a real browser. Put, Delete and Undo
-//! spare a value that the user has not seen, and the form follows what the other client does.
+//! The editor of a node's page beside another client, tested in a real browser. Put, Delete and
+//! Undo spare a value that the user has not seen, and the form follows the other client's writes.
 
 use super::editor_page::EditorPage;
 use crate::common::browser::Browser;
