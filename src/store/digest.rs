@@ -70,7 +70,7 @@ pub fn entry_digest(hash: u64, version: Version) -> u64 {
 
 /// Scrambles a number with one step of the generator SplitMix64 (Steele et al., "Fast Splittable
 /// Pseudorandom Number Generators", 2014).
-fn splitmix64(seed: u64) -> u64 {
+pub(super) fn splitmix64(seed: u64) -> u64 {
     Random(seed).next_u64()
 }
 

@@ -24,12 +24,13 @@
 //! # What is left out
 //!
 //! - Touching an outdated copy has no lasting effect, although the client is told that it worked.
-//! - Two nodes can give concurrent touches the same age. If their expiries then differ by a
-//!   multiple of 8,191 ms, the versions are equal, and each node keeps its own expiry.
+//! - Two nodes can give concurrent touches the same timestamp and age. About one such pair in 8,192
+//!   has the same tie-breaker too. The versions are then equal, and each node keeps its own record.
 //! - An age does not move the receiver's hybrid clock, so `--max-clock-skew` does not limit it.
 //! - In a stored version, the flag can also be a bit of a random id that `--restamp` has assigned.
 //!   That version is ordered correctly, but if its value expires, the tombstone can stay for years.
 
+use super::digest::splitmix64;
 use super::version::Version;
 use crate::base::types::{RUN_ID_MAX, Timestamp};
 
@@ -63,7 +64,12 @@ impl Version {
         }
 
         // Anti-entropy compares only versions, so different expiries need different versions.
-        let tie = expiry_ms.map_or(TIE_MAX, |expiry_ms| expiry_ms % TIE_MAX);
+        // So do different values. Two can share a timestamp, and then differ only in the origin
+        // that the touch replaces.
+        let of_expiry = expiry_ms.map_or(TIE_MAX, |expiry_ms| expiry_ms % TIE_MAX);
+        let of_value = splitmix64(self.origin) & TIE_MAX;
+
+        let tie = of_expiry ^ of_value;
         Version { time: self.time, origin: TOUCH_FLAG | (age << TIE_BITS) | tie }
     }
 
@@ -143,11 +149,23 @@ mod tests {
         }
     }
 
+    /// Two nodes whose clocks are behind a value both stamp its successor with the next timestamp.
+    #[test]
+    fn equal_touches_of_two_values_with_one_timestamp_have_different_versions() {
+        for expiry_ms in [None, Some(1 << 41)] {
+            let [first, second] = [1, 2].map(|run_id| Version::from_timestamp(WRITTEN_AT, run_id));
+            let [first, second] = [first, second].map(|value| touch_after(value, 1, expiry_ms));
+
+            assert_ne!(first, second);
+            assert_ne!(touch_after(first, 2, expiry_ms), touch_after(second, 2, expiry_ms));
+        }
+    }
+
     /// Data directories contain these bits.
     #[test]
     fn the_encoding_is_stable() {
         let touch = touch_after(VALUE, timestamp_from_millis(1), Some(8_192));
-        assert_eq!(touch, Version { time: WRITTEN_AT, origin: 0x8000_0000_0080_0001 });
+        assert_eq!(touch, Version { time: WRITTEN_AT, origin: 0x8000_0000_0080_1ea6 });
     }
 
     #[test]
