@@ -55,7 +55,8 @@ impl TwinGuard {
         }
 
         self.driver.inspect_replica(|replica| {
-            // The cluster has grown since the copy was made, and keeps serving whatever we decide.
+            // This node has other voters and a leader. That cluster would accept writes even if
+            // this node gave way, so the twin must be the one that stops.
             if !is_only_voter(replica) && replica.leader().is_some() {
                 return Index::MAX;
             }
