@@ -27,8 +27,9 @@
 //! - Two nodes can give concurrent touches the same timestamp and age. About one such pair in 8,192
 //!   has the same tie-breaker too. The versions are then equal, and each node keeps its own record.
 //! - An age does not move the receiver's hybrid clock, so `--max-clock-skew` does not limit it.
-//! - In a stored version, the flag can also be a bit of a random id that `--restamp` has assigned.
-//!   That version is ordered correctly, but if its value expires, the tombstone can stay for years.
+//! - In a stored version, the flag can also be a bit of a random origin, from the earliest releases
+//!   or from an earlier release's `--restamp`. Such a version is ordered correctly, but if its
+//!   value expires, the tombstone can stay for years.
 
 use super::digest::splitmix64;
 use super::version::Version;
