@@ -35,6 +35,7 @@ const RAFT_IMPORTS: &[&str] = &[
 /// What the state machine may import in addition.
 const STATE_MACHINE_IMPORTS: &[&str] = &[
     "crate::base::hasher::KeyHashBuilder",
+    "crate::base::key_prefix::split_stored_key",
     "crate::command::operation",
     "crate::command::validate_operation",
     "crate::protocol::ReplyFormat",
