@@ -24,7 +24,7 @@
 
 use std::env;
 
-use kvstore::platform;
+use kvstore::internals::base::platform;
 
 /// Lets each thread reuse the memory that the others free, unless the operator has chosen a number
 /// of arenas. Call this before a second thread starts.

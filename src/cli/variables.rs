@@ -10,9 +10,9 @@
 use std::env;
 use std::ffi::OsStr;
 
-use kvstore::command::is_within_edits;
-use kvstore::config::options::ServerOptions;
 use kvstore::error::{Error, Result};
+use kvstore::internals::command::is_within_edits;
+use kvstore::internals::config::ServerOptions;
 
 use super::arguments::{is_on_command_line, known_variables};
 

@@ -1,7 +1,7 @@
 //! Fills a node with keys, and exports them.
 
-use kvstore::client::encode_request;
-use kvstore::store::digest::{key_hash, shard_of};
+use kvstore::internals::protocol::encode_request;
+use kvstore::internals::store::{key_hash, shard_of};
 
 use super::{MIB, Output, Server, put_all, run_kvstore};
 

@@ -5,7 +5,7 @@
 //! test in each position, in each command that takes several keys, and in each step of a
 //! transaction or a script. The commands come from the server's table, so a new one is covered.
 
-use kvstore::command::TABLE;
+use kvstore::internals::command::TABLE;
 
 /// The keys that stand beside the key under test. The guard must have no reason to refuse them.
 pub const OTHER_KEYS: [&str; 2] = ["other1", "other2"];

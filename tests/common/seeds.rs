@@ -1,6 +1,6 @@
 //! Randomness for tests. Setting the environment variable `SEED` repeats a test's random choices.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 /// Returns the value of `SEED`, or `default` if the variable is not set.
 pub fn seed_or(default: u64) -> u64 {

@@ -15,7 +15,7 @@
 
 use std::io::{BufRead, Read};
 
-use kvstore::client::encode_request;
+use kvstore::internals::protocol::encode_request;
 
 use super::RawConnection;
 

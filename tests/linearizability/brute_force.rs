@@ -4,7 +4,7 @@
 //! thousands of them, each small enough to try every order of its operations. The brute-force check
 //! has its own model of the operations, so that it cannot share a mistake with the search.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::generated::{OperationMix, Workload, generate};
 use crate::linearizability::{Event, Operation, Outcome, State, check_by_search, check_by_zones};

@@ -10,8 +10,8 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use kvstore::client::{Response, open};
-use kvstore::random::Random;
+use kvstore::client::Response;
+use kvstore::internals::base::{Random, open};
 
 use super::{Condition, Event, Operation, Outcome, Recorder, State, Value};
 use crate::common::encode_pipeline;

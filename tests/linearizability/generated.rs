@@ -3,7 +3,7 @@
 //! The generator does the reverse of the checker. It first picks a linearization point for each
 //! operation, and then computes the results by executing the operations in that order.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::linearizability::{Condition, Event, History, Operation, Outcome, State, Time, Value};
 

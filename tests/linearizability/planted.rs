@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::common::measure_processor_time;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::generated::{OperationMix, Workload, generate};
 use crate::linearizability::{Event, History, Operation, Outcome, Time, Value};

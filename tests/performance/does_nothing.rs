@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex};
 use std::{env, thread};
 
-use kvstore::platform;
+use kvstore::internals::base::platform;
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 

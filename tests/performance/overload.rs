@@ -27,7 +27,7 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use clap::{Parser, ValueEnum, value_parser};
-use kvstore::client::encode_request;
+use kvstore::internals::protocol::encode_request;
 
 use crate::common::delayed_nodes::start_behind_proxies;
 use crate::common::{Node, RaftCluster, command_from, have, median, replication_number};

@@ -8,7 +8,7 @@ mod common;
 
 use std::time::{Duration, Instant};
 
-use kvstore::client::encode_request;
+use kvstore::internals::protocol::encode_request;
 
 use crate::common::{
     Server, command_from, have, lock_measurements, measure_with_retries, median, require, run,

@@ -1,8 +1,7 @@
 //! What a node may say before its records are on disk, and what happens if a disk loses them.
 
 use kvstore::command::operation::Operation;
-use kvstore::raft::AppendOutcome;
-use kvstore::raft::compaction::RETAINED_LOG_BYTES;
+use kvstore::internals::raft::{AppendOutcome, RETAINED_LOG_BYTES};
 
 use crate::cluster::{Cluster, append_entries, entry_id, put_operation};
 

@@ -1,9 +1,9 @@
 //! Cases that need a forged message, or more steps than a script should show.
 
 use kvstore::command::operation::Operation;
-use kvstore::consensus::state_machine::transfer::StateTransfer;
-use kvstore::peers::messages::requests::PeerRequest;
-use kvstore::raft::{
+use kvstore::internals::consensus::StateTransfer;
+use kvstore::internals::peers::PeerRequest;
+use kvstore::internals::raft::{
     AppendEntriesReply, AppendOutcome, EntryId, MemberChange, Payload, RequestVote,
     RequestVoteReply, SnapshotMeta, VoteKind, WaitOutcome,
 };

@@ -3,7 +3,7 @@
 //! The follower lacks the base of the transfer, which is committed, so it normally loses its
 //! election. But after a power loss without `--fsync always`, a voter may lack that entry too.
 
-use kvstore::raft::SnapshotMeta;
+use kvstore::internals::raft::SnapshotMeta;
 
 use crate::cluster::{Cluster, append_entries, entry_id};
 

@@ -5,7 +5,7 @@
 //! time 0, was acknowledged at 5, has read the list `[2, 3]` from `a`, and has appended to `b`.
 //! Instead of an end time, `refused` or `unknown` gives another outcome.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::{Lists, Token, Transaction, Violation, check};
 use crate::linearizability::Outcome;

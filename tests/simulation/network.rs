@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::coverage::{Coverage, Event};
 

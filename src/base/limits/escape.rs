@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 500;
 /// string. Long input is truncated, and followed by its original length.
 ///
 /// ```
-/// use kvstore::limits::escape_text;
+/// use kvstore::internals::base::escape_text;
 ///
 /// assert_eq!(escape_text(b"node1:8080"), "node1:8080");
 /// assert_eq!(escape_text(b"x\n[ERROR] 'forged' \x1b[2J"), r"x\n[ERROR] \'forged\' \x1b[2J");

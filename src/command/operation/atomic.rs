@@ -22,14 +22,14 @@ use crate::base::hasher::KeyHashBuilder;
 ///
 /// This leaves room for one value of the largest size with a key of the largest size. It is also
 /// the longest payload of an entry in the Raft log.
-pub const ATOMIC_BYTES_MAX: usize = 64 * 1024 * 1024 + 64 * 1024 + 1024;
+pub(crate) const ATOMIC_BYTES_MAX: usize = 64 * 1024 * 1024 + 64 * 1024 + 1024;
 
 /// The most operations and `WATCH`ed keys in an atomic request. In Raft mode, the request becomes
 /// one log entry, whose records are numbered with [`crate::store::version::RECORD_BITS`] bits.
-pub const ATOMIC_OPS_MAX: usize = (1 << 20) - 2;
+pub(crate) const ATOMIC_OPS_MAX: usize = (1 << 20) - 2;
 
 /// The most bytes that a record takes besides its key and value: the header and an expiry.
-pub const RECORD_OVERHEAD_BYTES: usize = 32;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// The bytes that an operation or a watched key takes in an encoded request, besides its key and
 /// value.
@@ -88,7 +88,7 @@ impl<'a> Changes<'a> {
 ///
 /// Fails if the records or the results exceed [`ATOMIC_BYTES_MAX`]. A short request can do that,
 /// for example with `SETRANGE` at a large offset.
-pub fn evaluate_all<'a>(
+pub(crate) fn evaluate_all<'a>(
     mutations: &[Mutation<'a>],
     wants_results: bool,
     now_ms: u64,
@@ -221,7 +221,7 @@ fn evaluate_to_full_write<'a>(
 /// ```text
 /// skip 3 if a exists, skip 2 if b exists, put a 1, put b 2
 /// ```
-pub fn msetnx_operations<'a>(
+pub(crate) fn msetnx_operations<'a>(
     pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
 ) -> impl Iterator<Item = Operation<'a>> {
     let operation_count = 2 * pairs.clone().count();
@@ -236,7 +236,7 @@ pub fn msetnx_operations<'a>(
 
 /// Checks the size of an atomic request before it is evaluated. `count` is the number of its
 /// operations and watched keys, and `request_bytes` their encoded length.
-pub fn check_atomic_limits(request_bytes: usize, count: usize) -> Result<()> {
+pub(crate) fn check_atomic_limits(request_bytes: usize, count: usize) -> Result<()> {
     // The limit applies to the records, which have longer headers than the operations.
     let record_bytes = request_bytes + count * (RECORD_OVERHEAD_BYTES - REQUEST_OVERHEAD_BYTES);
 
@@ -247,7 +247,7 @@ pub fn check_atomic_limits(request_bytes: usize, count: usize) -> Result<()> {
 }
 
 /// Returns the error for a request that exceeds [`ATOMIC_BYTES_MAX`] or [`ATOMIC_OPS_MAX`].
-pub fn too_large_error() -> Error {
+pub(crate) fn too_large_error() -> Error {
     Error::not_stored(
         Code::General,
         "request too large to execute atomically: it may read or write at most 64 MiB, or a \

@@ -99,7 +99,7 @@ impl<T: Into<OpResult>> FromIterator<T> for OpResult {
 }
 
 /// Builds an [`OpResult::Map`] from names and values.
-pub fn map<const N: usize>(fields: [(&str, OpResult); N]) -> OpResult {
+pub(crate) fn map<const N: usize>(fields: [(&str, OpResult); N]) -> OpResult {
     OpResult::Map(fields.into_iter().map(|(name, value)| (name.into(), value)).collect())
 }
 
@@ -141,7 +141,7 @@ impl ResultKind {
 
 /// Returns what Redis's `PEXPIRETIME` does: the expiry in milliseconds since 1970, -1 if the value
 /// never expires, or -2 if the key has no value.
-pub fn expire_time_or_code(current: Option<CurrentValue>) -> i64 {
+pub(crate) fn expire_time_or_code(current: Option<CurrentValue>) -> i64 {
     match current {
         Some(CurrentValue { expiry_ms: Some(expiry_ms), .. }) => saturating_i64(expiry_ms),
         Some(CurrentValue { expiry_ms: None, .. }) => NO_EXPIRY_CODE,

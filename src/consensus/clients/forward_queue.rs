@@ -109,9 +109,10 @@ struct ForwardedRequest {
 
 /// Which of the queued requests a link is ready to send.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum Sendable {
+    /// Reads and writes.
     All,
+    /// The writes stay in the queue.
     OnlyReads,
 }
 
@@ -132,7 +133,6 @@ impl ForwardQueue {
 
     /// Adds a request ahead of those that are newer than `waiting_since`. Returns the handle on
     /// which to wait for its outcome.
-    #[doc(hidden)]
     pub fn insert(&self, request: &LeaderRequest, waiting_since: Instant) -> CompletionHandle {
         let completion = CompletionHandle::default();
         let forwarded = ForwardedRequest {
@@ -168,7 +168,6 @@ impl ForwardQueue {
 
     /// Takes the requests for the next message to `leader`, if there are any, and records that they
     /// are in flight.
-    #[doc(hidden)]
     pub fn take_batch_for(&self, leader: NodeId, sendable: Sendable) -> Option<ForwardBatch> {
         let mut batch = match sendable {
             Sendable::All => self.take_batch(),
@@ -282,7 +281,6 @@ impl ForwardBatch {
     }
 
     /// Whether `reply` shows that the leader accepts no more writes at the moment.
-    #[doc(hidden)]
     pub fn is_declined_by(&self, reply: &PeerReply) -> bool {
         let PeerReply::Forward(reply) = reply else {
             return false;

@@ -11,9 +11,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kvstore::client::encode_request;
-use kvstore::raft::compaction::RETAINED_LOG_BYTES;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
+use kvstore::internals::protocol::encode_request;
+use kvstore::internals::raft::RETAINED_LOG_BYTES;
 
 use crate::common::delayed_nodes::start_behind_proxies;
 use crate::common::disk::sum_file_sizes;

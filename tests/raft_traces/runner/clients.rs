@@ -3,8 +3,8 @@
 use std::mem;
 
 use kvstore::command::operation::{OpResult, Operation};
-use kvstore::raft::{EntryId, ReadRound, WaitOutcome};
-use kvstore::types::Index;
+use kvstore::internals::base::Index;
+use kvstore::internals::raft::{EntryId, ReadRound, WaitOutcome};
 
 use super::command::NodeName;
 use super::{ScriptRunner, notation};

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
 
 /// One line of a script.
 #[derive(goldenscript::Command)]

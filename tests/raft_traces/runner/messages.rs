@@ -1,7 +1,7 @@
 //! The commands that carry messages between nodes. Each exchange is printed as one line.
 
-use kvstore::consensus::state_machine::transfer::StateTransfer;
-use kvstore::raft::AppendEntries;
+use kvstore::internals::consensus::StateTransfer;
+use kvstore::internals::raft::AppendEntries;
 
 use super::command::NodeName;
 use super::{ScriptRunner, notation};

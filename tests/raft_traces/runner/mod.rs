@@ -18,8 +18,8 @@ use std::panic::{self, AssertUnwindSafe};
 
 use goldenscript::Context;
 use kvstore::command::operation::Operation;
-use kvstore::raft::{AppendEntries, MemberChange, PersistentState, Replica};
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
+use kvstore::internals::raft::{AppendEntries, MemberChange, PersistentState, Replica};
 
 use crate::cluster::{Cluster, all_voters};
 use clients::WaitingClient;

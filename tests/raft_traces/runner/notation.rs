@@ -1,12 +1,12 @@
 //! How messages and the state of nodes are written. `scripts/README.md` explains it to readers.
 
-use kvstore::peers::messages::requests::PeerRequest;
-use kvstore::raft::{
+use kvstore::internals::base::NodeId;
+use kvstore::internals::peers::PeerRequest;
+use kvstore::internals::raft::{
     AppendEntries, AppendEntriesReply, AppendOutcome, EntryId, Replica, RequestVote,
     RequestVoteReply, Role, VoteKind,
 };
-use kvstore::store::record::decode_all;
-use kvstore::types::NodeId;
+use kvstore::internals::store::decode_all;
 
 use crate::cluster::Cluster;
 use crate::machine::Store;

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore::raft::{Entry, EntryId, Replica};
-use kvstore::types::{Index, NodeId, Term};
+use kvstore::internals::base::{Index, NodeId, Term};
+use kvstore::internals::raft::{Entry, EntryId, Replica};
 
 use crate::cluster::Cluster;
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use kvstore::client::{Client, Response};
 use kvstore::error::Result;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{RawConnection, Redis, Server, have_redis, listen, pick, require, seed_or};
 

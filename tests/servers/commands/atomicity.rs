@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use kvstore::clock::cluster_time_ms;
 use kvstore::command::operation::{Mutation, Operation};
 use kvstore::config::FsyncPolicy;
+use kvstore::internals::base::cluster_time_ms;
 use kvstore::node::ConnectionState;
 use kvstore::node::transaction::Watched;
 use kvstore::{Configuration, NodeServer};

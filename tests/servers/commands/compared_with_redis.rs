@@ -10,8 +10,8 @@
 //! - An error message may say more than Redis's, but begins with the same text.
 
 use kvstore::client::{Client, Response};
-use kvstore::command::TABLE;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
+use kvstore::internals::command::TABLE;
 
 use crate::common::{
     Node, RawConnection, Redis, have_redis, pick, require, seed_or, split_args, test_cases,

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvstore::clock::cluster_time_ms;
+use kvstore::internals::base::cluster_time_ms;
 
 use crate::common::{
     FAULT_INJECTION, MIB, NIL, Node, RaftCluster, Server, WAIT_TIMEOUT, assert_has, assert_ok,

@@ -4,7 +4,7 @@
 //! template leaves a hole in a list, because the length of such a list depends on how Lua happens
 //! to store it.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::pick;
 

@@ -1,8 +1,8 @@
 //! Lua scripts are atomic, are cached by their hash, and return the same results as in a real
 //! Redis. `script_limits.rs` tests the scripts that a node refuses or stops.
 
-use kvstore::client::encode_request;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
+use kvstore::internals::protocol::encode_request;
 
 use super::random_scripts::{LINE_BREAKS, generate_script};
 use crate::common::{

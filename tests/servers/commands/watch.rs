@@ -4,7 +4,7 @@
 //! A *schedule* lists round trips, separated by ` | `. Ann sends them, except those that begin with
 //! `Bob: `. The last one ends with Ann's `EXEC`.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{
     Node, RaftCluster, RawConnection, Server, WAIT_TIMEOUT, assert_like, pick, seed_or,

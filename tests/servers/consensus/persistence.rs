@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use kvstore::client::Client;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::disk::{directory_contents, startup_failure, sum_file_sizes};
 use crate::common::{

@@ -1,7 +1,7 @@
 //! A client can use any node of a healthy cluster, without knowing which one is the leader.
 
-use kvstore::client::encode_request;
 use kvstore::config::VALUE_BYTES_MAX;
+use kvstore::internals::protocol::encode_request;
 
 use crate::common::{
     Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, client, http, metric, readiness,

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::config::VALUE_BYTES_MAX;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{
     FAULT_INJECTION, MIB, Node, PATIENT_REQUESTS, RaftCluster, Server, assert_ok, assert_within,

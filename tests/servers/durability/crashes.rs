@@ -10,7 +10,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::sample_data::parse_write_number;
 use crate::common::disk::sum_file_sizes;

@@ -2,9 +2,9 @@
 
 use kvstore::command::operation::{Action, Expiry, ExpiryCondition, Mutation, ResultKind};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvstore::internals::base::Random;
 use kvstore::node::ConnectionState;
 use kvstore::node::transaction::Watched;
-use kvstore::random::Random;
 use kvstore::{Error, Node};
 
 use super::cluster::{DATABASE_COUNT, stored_key};

@@ -10,11 +10,10 @@
 //! `SEED` chooses other arguments.
 
 use kvstore::Node;
-use kvstore::clock::cluster_time_ms;
 use kvstore::command::operation::{Action, Change, Mutation, OpResult, Operation};
 use kvstore::config::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvstore::internals::base::{Random, cluster_time_ms};
 use kvstore::node::ConnectionState;
-use kvstore::random::Random;
 
 use super::calls::{KeyLength, Method, make_actions, pick_short_value, value_of};
 use super::cluster::{Cluster, DATABASE_COUNT, Data, Setup, Stored, read, read_all, stored_key};

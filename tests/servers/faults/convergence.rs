@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::Client;
-use kvstore::random::{Random, random_id};
+use kvstore::internals::base::{Random, random_id};
 
 use super::injection::Fault;
 use crate::common::network::Network;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{
     NIL, Node, RaftCluster, Server, WAIT_TIMEOUT, pick, query, seed_or, under_load, wait_until,

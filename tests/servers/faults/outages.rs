@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvstore::client::Client;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::idle_connections::{IdleConnections, OPEN_FILES_NEEDED};
 use super::injection::{Fault, Outage};

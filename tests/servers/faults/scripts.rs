@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::workload::wait_for_puts;
 use crate::common::{

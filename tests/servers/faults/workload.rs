@@ -1,7 +1,7 @@
 //! Clients that read and write a few keys at random, and record a history for the linearizability
 //! checker.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{Node, pick, under_load, wait_until};
 use crate::linearizability::{Recorder, Session};

@@ -2,7 +2,7 @@
 //! `.ci/run` fetches them from Debian's source package. `redis_suite_skip.txt` lists the tests that
 //! need a command which this server does not have.
 
-use kvstore::command::find_command;
+use kvstore::internals::command::find_command;
 
 use crate::common::{
     Server, assert_has, clients_folder, command_from, free_ports, have, have_client, require, run,

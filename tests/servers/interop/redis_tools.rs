@@ -1,7 +1,7 @@
 //! Redis's own tools and the `redis` crate work in RESP2 and RESP3, with and without a password.
 //! The replies that such programs parse to learn about a server have the same format as in Redis.
 
-use kvstore::command::TABLE;
+use kvstore::internals::command::TABLE;
 use redis::{RedisResult, TypedCommands, Value};
 
 use crate::common::{

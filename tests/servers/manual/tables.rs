@@ -1,9 +1,9 @@
 //! The tables of commands, options and limits in the manual agree with the source.
 
-use kvstore::command::TABLE;
 use kvstore::config::{
     Configuration, KEY_BYTES_MAX, Limits, UNAUTHENTICATED_ELEMENTS_MAX, VALUE_BYTES_MAX,
 };
+use kvstore::internals::command::TABLE;
 
 use super::document::Document;
 use crate::common::{MIB, run_kvstore};

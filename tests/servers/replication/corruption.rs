@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{
     FAST_ELECTIONS, Node, listen, query, seed_or, wait_for_reply, wait_until, wait_until_ready,

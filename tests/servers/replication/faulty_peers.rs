@@ -9,8 +9,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use kvstore::clock::cluster_time_ms;
 use kvstore::command::operation::OpResult;
+use kvstore::internals::base::cluster_time_ms;
 
 use super::fake_peer::{
     FAKE_PEER_ID, NOWHERE, accept_meet, connect_as_peer, format_hello_fields, send_reply,

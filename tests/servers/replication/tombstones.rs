@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use kvstore::command::operation::{OpResult, Operation};
 use kvstore::config::Configuration;
+use kvstore::internals::store::HEADER_BYTES;
 use kvstore::node::ConnectionState;
-use kvstore::store::record::HEADER_BYTES;
 
 use super::fake_peer::{FAKE_PEER_ID, encode_record, send_record};
 use crate::common::{

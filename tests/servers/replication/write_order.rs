@@ -5,7 +5,7 @@
 //! knows no timestamps. It only numbers the requests, which are often less than a millisecond
 //! apart.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use crate::common::{
     FAULT_INJECTION, Node, RawConnection, pick, seed_or, start_linked, wait_until,

@@ -6,9 +6,9 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use kvstore::client::encode_request;
-use kvstore::random::Random;
-use kvstore::store::digest::{key_hash, shard_of};
+use kvstore::internals::base::Random;
+use kvstore::internals::protocol::encode_request;
+use kvstore::internals::store::{key_hash, shard_of};
 
 use crate::common::key_positions::requests_with_key;
 use crate::common::{

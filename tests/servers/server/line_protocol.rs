@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use kvstore::client::encode_request;
+use kvstore::internals::protocol::encode_request;
 
 use crate::common::{
     Server, assert_like, command_from, encode_pipeline, have, require, run, skip,

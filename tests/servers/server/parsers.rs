@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use kvstore::client::encode_request;
-use kvstore::command::{DataCommand, ParsedCommand};
 use kvstore::config::Limits;
 use kvstore::error::Result;
-use kvstore::protocol::{self, Protocol, line, resp};
+use kvstore::internals::command::{DataCommand, ParsedCommand};
+use kvstore::internals::protocol::{self, Protocol, encode_request, line, resp};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, any};
 use proptest::sample::{Index, select};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kvstore::command::{CommandSpec, TABLE};
+use kvstore::internals::command::{CommandSpec, TABLE};
 
 use super::authentication::NOAUTH;
 use crate::common::{Server, byte_string_literals};

@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 use std::{env, thread};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 use tempfile::TempDir;
 
 use super::joined_by_script::ScriptMachine;

@@ -177,7 +177,7 @@ fn a_local_cluster_stops_cleanly_before_a_node_has_its_signal_handler() {
 #[test]
 fn one_ctrl_c_stops_every_node_of_a_local_cluster_gracefully() {
     let mut command = kvstore(format!("server {} --nodes 2", free_ports(2)));
-    kvstore::platform::isolate_from_terminal_signals(command.env_remove("RUST_LOG"));
+    kvstore::internals::base::isolate_from_terminal_signals(command.env_remove("RUST_LOG"));
     let mut supervisor = ChildGuard(spawn(&mut command));
     let mut lines = lines_of(supervisor.0.stdout.take());
     lines.find(|line| line.starts_with("Server started on ports ")).expect("the nodes start");

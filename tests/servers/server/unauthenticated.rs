@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvstore::client::encode_request;
 use kvstore::command::operation::OpResult;
 use kvstore::config::Limits;
+use kvstore::internals::protocol::encode_request;
 use tempfile::TempDir;
 
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};

@@ -3,7 +3,8 @@
 //!
 //! A Redis Cluster needs a few seconds to form, so those tests run only in CI.
 
-use kvstore::client::{Response, encode_request};
+use kvstore::client::Response;
+use kvstore::internals::protocol::encode_request;
 
 use super::datasets::{Dataset, fill, read_dataset, restore};
 use super::redis_cluster::start_redis_cluster;

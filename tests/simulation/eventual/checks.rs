@@ -10,14 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvstore::peers::handshake::handler::PeerHandler;
-use kvstore::peers::identity::LinkId;
-use kvstore::peers::messages::hello::Hello;
-use kvstore::replication::changes::ChangeOffset;
-use kvstore::store::KeyValueStore;
-use kvstore::store::expiry_update::decode_log;
-use kvstore::store::record::Record;
-use kvstore::store::version::Version;
+use kvstore::internals::peers::{Hello, LinkId, PeerHandler};
+use kvstore::internals::replication::ChangeOffset;
+use kvstore::internals::store::{KeyValueStore, Record, Version, decode_log};
 
 use super::clients::{KEYS, Key, Value};
 use super::cluster::Cluster;

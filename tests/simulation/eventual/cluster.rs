@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::ops::Range;
 
-use kvstore::peers::identity::LinkId;
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
+use kvstore::internals::peers::LinkId;
 
 use super::Bug;
 use super::awaited_data::AwaitedData;

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use kvstore::store::KeyValueStore;
+use kvstore::internals::store::KeyValueStore;
 
 use super::awaited_data::AwaitedData;
 use super::clients::KEYS;

@@ -10,9 +10,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use kvstore::store::KeyValueStore;
-use kvstore::store::version::Version;
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
+use kvstore::internals::store::{KeyValueStore, Version};
 
 use super::clients::{Key, Write};
 use super::cluster::Cluster;

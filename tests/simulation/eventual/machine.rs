@@ -9,10 +9,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kvstore::replication::{MembershipStorage, SavedMembership, SeedsFile, SeedsStorage};
-use kvstore::store::KeyValueStore;
-use kvstore::store::record::decode_all;
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
+use kvstore::internals::replication::{
+    MembershipStorage, SavedMembership, SeedsFile, SeedsStorage,
+};
+use kvstore::internals::store::{KeyValueStore, decode_all};
 
 use super::clients::KEYS;
 use super::cluster::Cluster;

@@ -65,7 +65,7 @@ mod transport;
 
 use std::collections::BTreeSet;
 
-use kvstore::store::digest::{bucket_of, key_hash, shard_of};
+use kvstore::internals::store::{bucket_of, key_hash, shard_of};
 
 use crate::coverage::{
     ANTI_ENTROPY_RACES, COVERAGE_RUNS_MIN, Coverage, EVENTUAL, EVENTUAL_SIZE_LIMITS,

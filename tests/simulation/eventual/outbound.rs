@@ -7,15 +7,12 @@
 
 use std::io::{self, ErrorKind};
 
-use kvstore::peers::anti_entropy::shard_digests;
-use kvstore::peers::identity::LinkId;
-use kvstore::peers::link::dialer::Dialer;
-use kvstore::peers::link::protocol::Step;
-use kvstore::peers::link::status::PeerState;
-use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
-use kvstore::replication::EventualLinkProtocol;
-use kvstore::store::digest::{key_hash, shard_of};
-use kvstore::types::RunId;
+use kvstore::internals::base::RunId;
+use kvstore::internals::peers::{
+    Dialer, LinkId, PeerReply, PeerRequest, PeerState, Step, shard_digests,
+};
+use kvstore::internals::replication::EventualLinkProtocol;
+use kvstore::internals::store::{key_hash, shard_of};
 
 use super::Bug;
 use super::checks::{check_clock_has_caught_up, check_members_are_saved};

@@ -12,8 +12,7 @@
 //! Dialing succeeds or fails at once. A partition discards requests when they arrive, but does not
 //! stop replies that are already in flight.
 
-use kvstore::peers::identity::LinkId;
-use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
+use kvstore::internals::peers::{LinkId, PeerReply, PeerRequest};
 
 use super::cluster::Cluster;
 use crate::coverage::Event;

@@ -9,11 +9,11 @@
 //! themselves. They draw no random numbers, and a correct node refuses what they offer it, so they
 //! do not affect the run.
 
-use kvstore::raft::{
+use kvstore::internals::base::{Index, NodeId};
+use kvstore::internals::raft::{
     AppendEntries, AppendEntriesReply, AppendOutcome, EntryId, ReadRound, Replica, Role,
     WaitOutcome,
 };
-use kvstore::types::{Index, NodeId};
 
 use super::cluster::Cluster;
 use super::exchanges::is_majority;

@@ -5,9 +5,9 @@
 //! with `--force-new-cluster`. The simulation plays that operator, and checks the weaker promise
 //! that applies here: the new cluster has every committed write that any survivor had.
 
-use kvstore::consensus::creation::forced::force_new_cluster;
-use kvstore::raft::{Membership, PersistentState};
-use kvstore::types::Index;
+use kvstore::internals::base::Index;
+use kvstore::internals::consensus::force_new_cluster;
+use kvstore::internals::raft::{Membership, PersistentState};
 
 use super::Bug;
 use super::cluster::Cluster;

@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvstore::raft::{
+use kvstore::internals::base::{NodeId, Term};
+use kvstore::internals::raft::{
     AppendEntries, AppendOutcome, EntryId, Membership, ReadRound, Replica, RequestVote, VoteKind,
 };
-use kvstore::types::{NodeId, Term};
 
 /// What the nodes of one cluster have sent and promised to each other.
 #[derive(Default)]

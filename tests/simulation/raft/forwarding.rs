@@ -8,8 +8,8 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use kvstore::consensus::clients::forward_queue::{LeaderRequest, Sendable};
-use kvstore::peers::messages::requests::PeerRequest;
+use kvstore::internals::consensus::{LeaderRequest, Sendable};
+use kvstore::internals::peers::PeerRequest;
 
 use super::clients::{Awaiting, Call};
 use super::cluster::Cluster;

@@ -5,7 +5,7 @@
 //! "eventually", so it sets a deadline that is far longer than any recovery should take. In virtual
 //! time, a generous deadline costs nothing unless it is missed.
 
-use kvstore::types::Index;
+use kvstore::internals::base::Index;
 
 use super::cluster::Cluster;
 use super::node::{id_of, index_of};

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
-use kvstore::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
-use kvstore::types::Term;
+use kvstore::internals::base::Term;
+use kvstore::internals::peers::{PeerReply, PeerRequest};
+use kvstore::internals::raft::{AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply};
 
 use super::cluster::{Cluster, NEVER};
 use super::faults::Disconnect;

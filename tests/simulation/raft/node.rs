@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore::consensus::clients::forward_queue::ForwardQueue;
-use kvstore::raft::{Entry, PersistentState};
-use kvstore::types::{ClusterId, Index, NodeId};
+use kvstore::internals::base::{ClusterId, Index, NodeId};
+use kvstore::internals::consensus::ForwardQueue;
+use kvstore::internals::raft::{Entry, PersistentState};
 
 use super::cluster::Cluster;
 use super::handlers::{PendingAppendReply, PendingVoteReply};

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore::raft::{Entry, EntryId, Membership, PersistentState, Replica};
-use kvstore::types::{ClusterId, Index, NodeId, Term};
+use kvstore::internals::base::{ClusterId, Index, NodeId, Term};
+use kvstore::internals::raft::{Entry, EntryId, Membership, PersistentState, Replica};
 
 use super::cluster::Cluster;
 use super::exchanges::ExchangeRecord;

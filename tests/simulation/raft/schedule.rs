@@ -4,7 +4,7 @@
 //! quiet spell. No single setting finds them all, so each run draws its own settings, and switches
 //! some kinds of fault off entirely. This is known as *swarm testing* (Groce et al., 2012).
 
-use kvstore::raft::PersistentState;
+use kvstore::internals::raft::PersistentState;
 
 use super::cluster::{Cluster, NEVER, Settings};
 use super::links::TRANSFER_BATCH_BYTES;

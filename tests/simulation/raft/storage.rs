@@ -4,8 +4,8 @@
 //! time. The simulation keeps these two moments apart, because a node that acknowledges a record
 //! between them has a bug that no orderly shutdown would reveal.
 
-use kvstore::raft::{PersistentState, WalRecord};
-use kvstore::types::LogPosition;
+use kvstore::internals::base::LogPosition;
+use kvstore::internals::raft::{PersistentState, WalRecord};
 
 use super::Bug;
 use super::cluster::Cluster;

@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use kvstore::command::operation::{Action, Mutation, Operation as StoreOperation, ResultKind};
-use kvstore::consensus::clients::forward_queue::LeaderRequest;
-use kvstore::consensus::state_machine::request::{AtomicRequest, Proposal};
+use kvstore::internals::consensus::{AtomicRequest, LeaderRequest, Proposal};
 
 use super::Bug;
 use super::checker::{Operation, Value};

@@ -5,7 +5,7 @@
 //! store that takes this for "unchanged" lets both clients collect the money, and the total grows.
 
 use kvstore::client::Response;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::progress::Kind;
 use crate::common::{pick, poll};

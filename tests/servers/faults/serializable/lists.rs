@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kvstore::client::Response;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::progress::{Form, Kind, WRITING_FORMS};
 use crate::common::pick;

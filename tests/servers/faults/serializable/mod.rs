@@ -14,7 +14,7 @@ mod progress;
 use std::slice;
 use std::time::{Duration, Instant};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::injection::{Fault, Outage};
 use super::outages::choose_outage;

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::commands::{BYSTANDERS, CONNECTION_CHANGES, ConnectionChange, READS};
 use super::ledger::{KEY_COUNT, Key, Ledger, Outcome};

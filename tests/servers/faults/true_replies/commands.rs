@@ -1,7 +1,7 @@
 //! The requests from which pipelines are made. `$key` stands for a key, and `; ` separates
 //! requests.
 
-use kvstore::command::TABLE;
+use kvstore::internals::command::TABLE;
 
 /// What a key holds before its write, unless the write needs a missing key. The value has two
 /// different digits, so that the `REVERSE` which a reader of the tour adds can change it.

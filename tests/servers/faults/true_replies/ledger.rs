@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::commands::{CREATES, DELETES, FLUSH_DATABASE, INITIAL_SET, READS, UPDATES};
 use crate::common::{RawConnection, Server, encode_pipeline, pick, poll};

@@ -13,7 +13,7 @@ mod commands;
 mod failed_commits;
 mod ledger;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use self::clients::Workload;
 use self::commands::FLUSH_DATABASE;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 use serde_json::{Value, json};
 
 use super::page::open_demo_page;

@@ -58,7 +58,7 @@ impl RunningDemo {
         let mut command = kvstore(format!("server {first_port} --demo {options}"));
         command.env("TMPDIR", temp_dir.path()).env("TMP", temp_dir.path()).env_remove("RUST_LOG");
         command.envs(variables.iter().copied());
-        kvstore::platform::isolate_from_terminal_signals(&mut command);
+        kvstore::internals::base::isolate_from_terminal_signals(&mut command);
         let mut supervisor = ChildGuard(spawn(&mut command));
 
         let mut greeting = Vec::new();
@@ -146,7 +146,7 @@ impl Drop for RunningDemo {
         let supervisor = &mut self.supervisor.0;
         let is_running = matches!(supervisor.try_wait(), Ok(None));
 
-        if is_running && kvstore::platform::terminate_process(supervisor).is_ok() {
+        if is_running && kvstore::internals::base::terminate_process(supervisor).is_ok() {
             let _ = supervisor.wait();
         }
     }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::page::open_demo_page;
 use super::random_actions::{

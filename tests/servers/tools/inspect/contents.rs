@@ -3,8 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvstore::client::Response;
-use kvstore::dates::log_time;
-use kvstore::random::Random;
+use kvstore::internals::base::{Random, log_time};
 
 use super::listing::{Data, Value, inspect, parse_backup, replay};
 use super::restart_from_snapshot;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
 
-use kvstore::dates::log_time;
+use kvstore::internals::base::log_time;
 
 use crate::common::{Output, kvstore, run};
 

@@ -3,7 +3,8 @@
 
 use std::sync::LazyLock;
 
-use kvstore::client::{Response, encode_request};
+use kvstore::client::Response;
+use kvstore::internals::protocol::encode_request;
 
 use super::cases::{Key, Stored};
 use super::gateway::{Request, parse_number};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kvstore::clock::cluster_time_ms;
-use kvstore::random::Random;
+use kvstore::internals::base::{Random, cluster_time_ms};
 
 use crate::common::{MIB, pick};
 

@@ -1,6 +1,6 @@
 //! The faults, the servers that can have them, and the points at which they strike.
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::cases::ServerKind;
 use super::checks::Tool;

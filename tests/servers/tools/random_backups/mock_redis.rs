@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use kvstore::client::Response;
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 use super::cases::{Contents, Key, ServerKind, Stored, make_partial_copy};
 use super::faults::Fault;

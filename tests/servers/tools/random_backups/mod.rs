@@ -37,7 +37,7 @@ mod real_servers;
 
 use std::collections::BTreeSet;
 
-use kvstore::random::Random;
+use kvstore::internals::base::Random;
 
 pub(super) use self::backup_file::Backup;
 use self::cases::{Case, LONG_NAMES_SEED, PAGE_KEYS, SERVER_KINDS, SHAPES, ServerKind, Shape};

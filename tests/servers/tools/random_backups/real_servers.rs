@@ -4,7 +4,8 @@ use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 
-use kvstore::client::{Response, encode_request};
+use kvstore::client::Response;
+use kvstore::internals::protocol::encode_request;
 
 use super::cases::{Contents, PAGE_KEYS, Stored, make_partial_copy};
 use super::faults::Fault;

@@ -10,10 +10,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kvstore::peers::handshake::handler::PeerHandler;
-use kvstore::random::Random;
-use kvstore::store::record::decode_all;
-use kvstore::store::version::Version;
+use kvstore::internals::base::Random;
+use kvstore::internals::peers::PeerHandler;
+use kvstore::internals::store::{Version, decode_all};
 
 use crate::eventual::clients::{KEYS, Request, SHORT_VALUE_BYTES};
 use crate::eventual::cluster::Cluster;

@@ -4,12 +4,9 @@
 //! of B's directory, or a node of another cluster that has been given B's address. A must tell
 //! these apart in the handshake, before any record is sent.
 
-use kvstore::peers::handshake::accept_hello;
-use kvstore::peers::handshake::handler::PeerHandler;
-use kvstore::peers::link::status::PeerState;
-use kvstore::peers::messages::hello::Hello;
-use kvstore::store::KeyValueStore;
-use kvstore::types::NodeId;
+use kvstore::internals::base::NodeId;
+use kvstore::internals::peers::{Hello, PeerHandler, PeerState, accept_hello};
+use kvstore::internals::store::KeyValueStore;
 
 use super::{A, B, C, D};
 use crate::eventual::cluster::Cluster;

@@ -5,7 +5,7 @@
 //! never happens, the operator is stuck. These schedules look for both mistakes in
 //! `src/replication/readiness/bootstrap.rs`.
 
-use kvstore::peers::messages::requests::PeerRequest;
+use kvstore::internals::peers::PeerRequest;
 
 use super::{A, B, C, StorageMix};
 use crate::eventual::clients::{KEYS, Key};

@@ -6,8 +6,7 @@
 
 use std::mem;
 
-use kvstore::peers::identity::LinkId;
-use kvstore::peers::messages::requests::{PeerReply, PeerRequest};
+use kvstore::internals::peers::{LinkId, PeerReply, PeerRequest};
 
 use super::command::NodeName;
 use super::notation::{Detail, describe_exchange, describe_request};

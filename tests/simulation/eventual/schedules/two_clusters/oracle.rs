@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kvstore::store::KeyValueStore;
+use kvstore::internals::store::KeyValueStore;
 
 use super::{ClusterName, Operation, World};
 use crate::eventual::clients::Key;
