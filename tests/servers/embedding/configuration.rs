@@ -1,4 +1,4 @@
-//! An embedded node checks its configuration as `kvstore server` does, and keeps its state to itself.
+//! An embedded node checks its configuration as `kvstore server` does, and owns its scripts.
 
 use std::fmt::Debug;
 use std::net::Ipv4Addr;
