@@ -61,14 +61,13 @@ fn check_that_the_charts_fit_their_samples(browser: &Browser) {
     }
 }
 
-/// Only an in-memory node with the README's defaults is found without options. A test cannot count
-/// on the port 8080, so this edits the page's model.
+/// Without `--peer`, the script would not join a plain `kvstore server 8080`. A test cannot count
+/// on that port, so this edits the page's model.
 fn check_the_command_for_a_second_node(browser: &Browser) {
     for (status, options) in [
-        ("", "8081"),
-        ("log: 'always'", "8081 --cluster kvstore --peer localhost:8080"),
+        ("", "8081 --peer localhost:8080"),
         ("cluster: 'shop'", "8081 --cluster shop --peer localhost:8080"),
-        ("address: 'localhost:9000'", "9001 --cluster kvstore --peer localhost:9000"),
+        ("address: 'localhost:9000'", "9001 --peer localhost:9000"),
     ] {
         let command = browser.run(&format!(
             "const real = localNode.status;
