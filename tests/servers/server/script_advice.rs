@@ -71,11 +71,15 @@ fn nodes_with_a_password_stay_separate() {
     fs::write(&password_file, "a long enough secret").unwrap();
     let start =
         |port| machine.start(&format!("{port} --password-file {}", password_file.display()));
-    let _first = start(8080);
+    let first = start(8080);
 
     let second = start(8081);
+    let third = machine.start("8082");
 
     second.wait_for_log(&format!("{SEPARATE}has a password, like this node"));
+    third.wait_for_log(&format!("{SEPARATE}has a password\n"));
+    let log = stop(first);
+    assert!(!log.contains("refused"), "{log}");
 }
 
 /// A node asks its neighbours in the order of their ports, so the line about 8082 comes last.
