@@ -68,6 +68,12 @@ pub fn with_checksum_line(text: String) -> String {
     format!("{text}{CHECKSUM_LINE_PREFIX}{checksum:08x}\n")
 }
 
+/// Returns `text` without its last line, or `None` if that line is not the checksum of the rest.
+pub fn strip_checksum_line(text: &str) -> Option<&str> {
+    let body = &text[..text.rfind(CHECKSUM_LINE_PREFIX)?];
+    (with_checksum_line(body.into()) == text).then_some(body)
+}
+
 /// Computes [`TABLES`] at compile time, where `for` loops are not available.
 const fn build_tables() -> [[u32; 256]; STEP_BYTES] {
     let mut tables = [[0; 256]; STEP_BYTES];

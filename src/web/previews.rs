@@ -97,11 +97,7 @@ impl PreviewQuery {
         let mut parsed = PreviewQuery { keys: Vec::new(), prefix: None };
 
         for parameter in url::query_parameters(query) {
-            let (name, encoded_value) = url::split_parameter(parameter);
-            let Some(value) = url::decode_query_value(encoded_value) else {
-                return Err(http_error("400", "the query is not percent-encoded"));
-            };
-
+            let (name, value) = url::decode_parameter(parameter)?;
             match name {
                 b"key" => parsed.keys.push(value),
                 b"prefix" => parsed.prefix = Some(value),

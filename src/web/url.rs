@@ -3,6 +3,8 @@
 //! A key may contain any bytes, but a URL may not. The key `a/b ü` therefore has the path
 //! `/keys/a%2Fb%20%C3%BC`.
 
+use super::http_error;
+use crate::base::error::Result;
 use crate::protocol::percent::percent_decode;
 
 /// Splits a query such as `prefix=a&stale` into its parameters, and skips empty ones.
@@ -18,11 +20,16 @@ pub(super) fn split_parameter(parameter: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Decodes the value of a query parameter. Unlike in a path, `+` stands for a space here.
-pub(super) fn decode_query_value(value: &[u8]) -> Option<Vec<u8>> {
+/// Like [`split_parameter`], and decodes the value. Unlike in a path, `+` stands for a space here.
+pub(super) fn decode_parameter(parameter: &[u8]) -> Result<(&[u8], Vec<u8>)> {
+    let (name, value) = split_parameter(parameter);
     let with_spaces: Vec<u8> =
         value.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
-    percent_decode(&with_spaces)
+
+    match percent_decode(&with_spaces) {
+        Some(value) => Ok((name, value)),
+        None => Err(http_error("400", "the query is not percent-encoded")),
+    }
 }
 
 /// Returns the path at which the value of a key is served.
