@@ -110,8 +110,8 @@ fn a_stopped_server_restarts_with_its_data_in_both_modes() {
     }
 }
 
-/// A directory or a peer of release 0.17 may have such a record. As an `i64`, its time would be
-/// negative, so an export would fail, and a command that copies the time would delete the value.
+/// A directory of release 0.17 may have such a record. As an `i64`, its time would be negative,
+/// so an export would fail, and a command that copies the time would delete the value.
 #[test]
 fn a_stored_expiry_time_above_the_largest_counts_as_the_largest() {
     const APPEND: &str = "return redis.call('APPEND', 'k', '')";

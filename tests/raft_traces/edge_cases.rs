@@ -49,6 +49,20 @@ fn a_vote_from_an_earlier_election_does_not_count() {
     assert!(!cluster.is_leader(1));
 }
 
+/// Node 1 has stepped down because of its disk, and has since been elected again.
+#[test]
+fn a_notice_about_an_earlier_term_does_not_depose_the_leader() {
+    let mut cluster = Cluster::with_leader(3);
+    let follower = cluster.node_mut(2);
+    let term = follower.term();
+
+    follower.handle_notice(1, term - 1);
+    assert_eq!(follower.leader(), Some(1));
+
+    follower.handle_notice(1, term);
+    assert_eq!(follower.leader(), None);
+}
+
 /// A node grants a pre-vote to any number of candidates.
 #[test]
 fn a_delayed_pre_vote_does_not_count_as_a_vote() {

@@ -518,17 +518,18 @@ mod tests {
 
     /// The leader's disk can fail between appending a write and replying.
     #[test]
-    fn an_error_from_the_leader_leaves_the_outcome_of_a_write_unknown() {
-        let queue = ForwardQueue::default();
-        let completion = enqueue(&queue, &write(b"a", 1));
+    fn an_error_from_the_leader_leaves_the_outcome_unknown() {
+        for (request, refusal) in [
+            (write(b"a", 1), Refusal::new(Code::General, "read-only")),
+            (LeaderRequest::RemoveMember(7), Refusal::outcome_unknown("read-only")),
+        ] {
+            let queue = ForwardQueue::default();
+            let completion = enqueue(&queue, &request);
 
-        assert!(
-            next_batch(&queue)
-                .handle_reply(PeerReply::Error(Refusal::new(Code::General, "read-only")))
-                .is_err()
-        );
+            assert!(next_batch(&queue).handle_reply(PeerReply::Error(refusal)).is_err());
 
-        assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
+            assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
+        }
     }
 
     #[test]

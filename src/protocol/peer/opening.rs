@@ -103,8 +103,8 @@ pub(crate) fn open(
 
 /// Returns the version and the nonce in the reply to `MEET`.
 fn decode_meeting(reply: Response) -> Result<(u32, Vec<u8>)> {
-    // A node's errors have a checksum. The text of this one is left out, because Redis quotes the
-    // nonce in it. Every attempt would then look like a new error, and be logged.
+    // A node wraps even its errors in a checksum, so a bare error comes from another program. Leave
+    // out its text: Redis quotes the nonce there, so every attempt would be logged as a new error.
     if let Response::Error(..) = reply {
         let reason = format!(
             "the server at this address is not a kvstore node, or runs release 0.27 or older. \

@@ -85,10 +85,10 @@ fn a_dialer_that_does_not_prove_the_password_gets_one_error_and_nothing_else() {
         let meeting = dialer.ask("MEET 3 3 nonce 1");
         assert!(matches!(meeting, Response::Array(_)), "{meeting:?}");
 
-        dialer.connection.send(&request);
+        dialer.connection.send(request.repeat(2));
 
         let reply = String::from_utf8_lossy(&dialer.connection.read_to_end()).into_owned();
-        assert!(reply.is_empty() || reply.contains(" not-applied "), "{reply}");
+        assert!(reply.is_empty() || reply.matches(" not-applied ").count() == 1, "{reply}");
     }
     a.connect().check(&format!("AUTH {PASSWORD}; PEERS -> +OK; []"));
 }
@@ -133,6 +133,24 @@ fn an_empty_node_is_not_ready_while_a_node_dials_in_another_version() {
 
         assert_has(refusal, "too far apart");
         assert_has(http::get(&node, "/readyz").summary(), "has dialed this empty node");
+    }
+}
+
+#[test]
+fn a_dial_in_another_version_takes_no_node_out_of_service_without_the_password() {
+    for node in [Node::memory(), Node::raft()] {
+        let node = node.env("KVSTORE_PASSWORD", PASSWORD).start();
+        let readiness = || http::get(&node, "/readyz").summary();
+
+        assert_has(FakePeer::connect(&node).refusal("MEET 4 5 nonce 1"), "too far apart");
+        wait_until("the node is ready", || {
+            assert!(!readiness().contains("has dialed"), "{}", readiness());
+            http::get(&node, "/readyz").status == 200
+        });
+
+        // Release 0.27 logs in like a client before it introduces itself.
+        node.connect().check(&format!("AUTH {PASSWORD}; PEER HELLO -> +OK; -ERR release 0.27…"));
+        assert_has(readiness(), "has dialed this empty node");
     }
 }
 
