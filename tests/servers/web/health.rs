@@ -11,6 +11,7 @@ use crate::common::{
     start_and_connect, start_in_process, wait_for_peer_state, wait_for_text, wait_until,
     wait_until_not_ready, wait_until_ready,
 };
+use crate::replication::fake_peer::accept_meet;
 
 #[test]
 fn the_status_reports_requests_keys_and_connections() {
@@ -70,7 +71,7 @@ fn a_node_is_not_ready_while_all_its_connections_are_in_use() {
 /// Until then, the node cannot know whether its cluster has data that it lacks.
 #[test]
 fn a_node_is_not_ready_while_its_seed_is_silent() {
-    // The seed accepts the connection and stays silent, and the node does not time out.
+    // The seed never answers the `HELLO`, and the node does not time out.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let seed_address = listener.local_addr().unwrap().to_string();
     let starting = thread::spawn(|| {
@@ -188,6 +189,8 @@ fn a_reason_about_a_seed_names_the_seed() {
 fn read_port_from_handshake(seed: &mut RawConnection) -> u16 {
     const LINES_MAX: usize = 20;
 
+    // The address is in the `HELLO`, which the node sends only after the opening.
+    accept_meet(&seed.stream).unwrap();
     for _ in 0..LINES_MAX {
         if let Some(port) = seed.read_line().strip_prefix("localhost:") {
             return port.parse().expect("the port is a number");

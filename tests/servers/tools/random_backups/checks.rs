@@ -11,7 +11,7 @@ use super::faults::{Fault, FaultPlan};
 use super::gateway::{Gateway, Observations, REFUSED_RETRIES, SeenRequest, Servers};
 use super::mock_redis::{MockRedis, find_initial_node};
 use super::real_servers::{RealCluster, RealStore};
-use crate::common::{Server, is_like, kvstore, run};
+use crate::common::{Server, is_like, kvstore, replication_field, run, wait_until};
 use crate::tools::redis_cluster::{RedisMaster, form_cluster};
 
 /// A restore skips a key that has less time left than this.
@@ -37,6 +37,13 @@ pub struct Harness {
 impl Harness {
     pub fn start() -> Harness {
         let nodes = [Server::start(&[]), Server::start(&[])];
+
+        // While a node waits for former peers, a tool repeats `INFO`. A fault is planned by the
+        // index of a request, so it would come too late in a later run without those repetitions.
+        wait_until("the nodes no longer wait for former peers", || {
+            nodes.iter().all(|node| replication_field(node, "awaits_former_peers") == "0")
+        });
+
         Harness { gateway: Gateway::start(), nodes, redis_cluster: None }
     }
 
