@@ -170,12 +170,12 @@ fn an_inline_hello_switches_the_connection_to_resp() {
 #[test]
 fn a_line_has_the_limit_of_resp_on_words() {
     let server = Server::with_password("secret", &[]);
-    let refusal = server.connect().call_line(&format!("DEL{}", " k".repeat(100)));
+    let refusal = server.connect().call_line(format!("DEL{}", " k".repeat(100)));
     assert_like(refusal, "…Authentication required…");
 
     let server = Server::start(&[]);
     for command in ["DEL", "HELLO"] {
-        let refusal = server.connect().call_line(&format!("{command}{}", " k".repeat(1 << 20)));
+        let refusal = server.connect().call_line(format!("{command}{}", " k".repeat(1 << 20)));
         assert_like(refusal, "…too many words in a line: at most 1048576…");
     }
 }

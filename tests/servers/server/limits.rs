@@ -39,6 +39,9 @@ fn a_key_that_is_too_long_is_refused_in_any_position() {
     for request in requests_with_key(&"k".repeat(65_537), "v") {
         let reply = connection.query(&request.text);
         assert!(reply.contains("key too long"), "{:.100} -> {reply}", request.text);
+
+        // A refused `WATCH` would abort the next transaction.
+        connection.check("UNWATCH -> +OK");
     }
     connection.check("KEYS k* -> []");
 }
