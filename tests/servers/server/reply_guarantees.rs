@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use crate::common::{
     Node, RawConnection, Tmpfs, assert_has, assert_like, assert_within, encode_pipeline,
     format_reply, http, query, start_in_memory, start_in_process, start_linked, wait_for_text,
-    wait_for_value, wait_until_lost,
+    wait_until_lost,
 };
 
 /// Executes a write, like a client whose thread has not reached its commit yet.
@@ -232,22 +232,22 @@ fn each_request_of_a_failed_batch_gets_a_reply_that_is_true_of_it() {
     );
 }
 
+/// `web/peers.rs` has the case in which the write was sent, and so has an unknown outcome.
 #[test]
 #[ignore = "waits for the proxy's timeout"]
-fn a_forwarded_write_without_a_response_has_an_unknown_outcome_in_ci() {
+fn a_write_that_could_not_be_forwarded_has_changed_nothing_in_ci() {
     let [node, mut member] = start_in_memory(&[]);
     let status = http::get(&member, "/status.json").json();
     let member_id = status["node_id"].as_str().expect("the id is a string");
     let forwarded_write = format!("PUT /nodes/{member_id}/keys/k v");
 
-    // The paused member does not respond in time, but executes the write later.
+    // The write is sent only after the opening, to which a paused member does not reply.
     member.set_paused(true);
     let response = http::fetch(&node, &forwarded_write);
-    assert_like(response.summary(), "500 outcome unknown…");
+    assert_like(response.summary(), "502 …silent for 5s…");
     member.set_paused(false);
-    wait_for_value(&member, "k", Some("v"));
+    assert_eq!(query(&member, "EXISTS k"), "0");
 
-    // A write that could not even be sent has changed nothing.
     member.kill();
     let response = http::fetch(&node, &forwarded_write);
     assert_eq!(response.status, 502);
