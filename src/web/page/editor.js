@@ -71,7 +71,7 @@ function storeValue() {
  */
 async function storeClaim(target, claim, known) {
   checkTarget(target);
-  const deadline = dropIfPassed(deadlineOf(claim.ttl), target.key, "Store");
+  let deadline = dropIfPassed(deadlineOf(claim.ttl), target.key, "Store");
 
   // A key that the user has not read is expected to be new.
   if (conditionFor(target, known ?? null) !== undefined) {
@@ -84,9 +84,18 @@ async function storeClaim(target, claim, known) {
     }
   }
 
-  // The key has changed, or the node cannot check that. The deadline may pass while a question is open.
-  const expected = await readBeforeOverwrite(target, known, deadline);
-  return writeKey(target, claim.text, dropIfPassed(deadline, target.key, "Store"), expected);
+  // The key has changed, or the node cannot check that.
+  let expected = await readBeforeOverwrite(target, known, deadline);
+
+  // The deadline may have passed while a question was open. That takes one more question, during which the
+  // key may change again.
+  if (hasPassed(deadline)) {
+    deadline = dropIfPassed(deadline, target.key, "Store");
+    if (expected !== ANY_REVISION) {
+      expected = await readBeforeOverwrite(target, expected, deadline);
+    }
+  }
+  return writeKey(target, claim.text, deadline, expected);
 }
 
 /** Returns `deadline` unless it has passed. Then it returns null if the user agrees, and otherwise throws. */

@@ -58,9 +58,8 @@ function hasRemoteChange() {
 }
 
 /**
- * Reads the key, and returns the revision that Put must expect. If that is not the one which the user knows,
- * it throws unless the user agrees to overwrite the key. It then returns `undefined`, for a write without a
- * condition: a busy key changes again while the question is open, so it could never be written otherwise.
+ * Reads the key, and returns the revision that Put must expect. If the key has changed since the revision
+ * `known`, this asks the user, and throws unless the user agrees.
  */
 async function readBeforeOverwrite(target, known, deadline) {
   let current;
@@ -68,22 +67,29 @@ async function readBeforeOverwrite(target, known, deadline) {
     current = await readKey(target, 0);
   } catch (error) {
     askAfterFailedRead(target.key, error, "Put may overwrite a newer value. Store it anyway?");
-    return undefined;
+    return ANY_REVISION;
   }
 
   const isAsKnown = current?.version === known?.version || (current === null && hasExpired(known));
   if (isAsKnown) {
     return current;
   }
+
+  if (current === null) {
+    askAboutChange(target.key, known, "It has no value now. Store it again?");
+
+    // The user has not agreed to overwrite anything, and the question may have been open for minutes.
+    return readBeforeOverwrite(target, null, deadline);
+  }
+
+  // The user agrees to overwrite a value without having seen it, so it does not matter which one. With a
+  // condition, a key that changes while each question is open could never be written.
   askAboutChange(target.key, known, overwriteQuestion(current, deadline));
-  return undefined;
+  return ANY_REVISION;
 }
 
 /** The other client may have changed only the expiry, which Put would undo. So the question names it. */
 function overwriteQuestion(current, deadline) {
-  if (current === null) {
-    return "It has no value now. Store it again?";
-  }
   if (current.deadline !== null) {
     return `Overwrite it, and ${deadline === null ? "remove" : "replace"} its expiry?`;
   }

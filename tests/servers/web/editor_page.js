@@ -93,8 +93,13 @@ window.isIdle = () => runningLoadCount === 0 && pendingWrites.size === 0;
 
 window.questions = [];
 window.agreesTo = [];
+
+/** What happens while each of the next questions is open, as functions. */
+window.duringQuestions = [];
+
 window.confirm = question => {
   window.questions.push(question);
+  window.duringQuestions.shift()?.();
   return window.agreesTo.some(words => question.includes(words));
 };
 
@@ -124,12 +129,13 @@ window.sendAtOnce = (method, url, body) => {
   request.send(body);
 };
 
-/** Calls `action` with the URL of the page's next write, just before that write is sent. */
-window.beforeNextWrite = action => {
+/** Calls `action` with the URL of each of the page's next `count` writes, just before that write is sent. */
+window.beforeNextWrite = (action, count = 1) => {
   const previousFetch = window.fetch;
+  let remaining = count;
   window.fetch = (url, options) => {
-    if (["PUT", "DELETE"].includes(options?.method)) {
-      window.fetch = previousFetch;
+    if (remaining > 0 && ["PUT", "DELETE"].includes(options?.method)) {
+      remaining -= 1;
       action(url);
     }
     return previousFetch(url, options);

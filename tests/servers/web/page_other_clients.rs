@@ -14,6 +14,7 @@ fn a_single_node_loses_no_write_of_another_client() {
 
     check_every_mode(&mut page);
     check_that_a_write_just_before_the_request_survives(&mut page);
+    check_that_a_busy_key_is_deleted_only_with_a_current_copy(&mut page);
     check_that_a_resent_delete_keeps_its_copy(&mut page);
     check_that_an_expiry_is_not_called_a_delete(&mut page);
 }
@@ -28,6 +29,7 @@ fn raft_mode_loses_no_write_of_another_client() {
 
     check_every_mode(&mut page);
     check_that_a_write_just_before_the_request_survives(&mut page);
+    check_that_a_busy_key_is_deleted_only_with_a_current_copy(&mut page);
 }
 
 #[test]
@@ -51,6 +53,7 @@ fn eventual_mode_reads_again_before_it_overwrites() {
 
 fn check_every_mode(page: &mut EditorPage) {
     check_that_a_write_just_before_the_click_is_asked_about(page);
+    check_that_a_write_during_a_question_is_asked_about(page);
     check_that_the_users_own_writes_are_not_asked_about(page);
     check_that_an_empty_form_follows_the_key(page);
     check_that_edits_keep_the_exact_deadline(page);
@@ -82,6 +85,37 @@ fn check_that_a_write_just_before_the_click_is_asked_about(page: &mut EditorPage
     press_after_another_write(page, "put");
     assert_has(page.take_questions(), "“unread” has a value that you have not read.");
     page.remote.expect_value("unread", "theirs");
+}
+
+/// The user agrees to store a missing key, which is no consent to overwriting a value.
+fn check_that_a_write_during_a_question_is_asked_about(page: &mut EditorPage) {
+    let store_theirs = "() => sendAtOnce('PUT', urlOf(currentTarget()), 'theirs')";
+    let miss_the_deadline = "() => advanceClock(2000)";
+
+    for (during_questions, result) in [
+        (String::new(), "mine"),
+        (store_theirs.to_string(), "theirs"),
+        (miss_the_deadline.to_string(), "mine"),
+        (format!("{miss_the_deadline}, {store_theirs}"), "theirs"),
+    ] {
+        show_old_value(page);
+        page.enter("ttl", "1000");
+        page.press("put");
+        page.enter("value", "mine");
+        page.agree_to("Store it again?");
+        page.agree_to("Store it so that it never expires?");
+
+        page.browser.run(&format!(
+            "duringQuestions = [{during_questions}];
+             sendAtOnce('DELETE', urlOf(currentTarget()));
+             byId('put').click();"
+        ));
+        page.wait_until_idle();
+
+        page.remote.expect_value("k", result);
+        let is_asked = page.take_questions().contains("“k” has a value that you have not read.");
+        assert_eq!(is_asked, result == "theirs", "{during_questions}");
+    }
 }
 
 fn check_that_the_users_own_writes_are_not_asked_about(page: &mut EditorPage) {
@@ -158,6 +192,30 @@ fn check_that_a_write_just_before_the_request_survives(page: &mut EditorPage) {
         page.remote.expect_value("k", "theirs");
         assert_has(page.messages(), &format!("Could not {failure} “k”: the key has changed"));
     }
+}
+
+/// The user agrees to delete a key that has changed, and it goes on changing.
+fn check_that_a_busy_key_is_deleted_only_with_a_current_copy(page: &mut EditorPage) {
+    let delete_during_writes = |page: &mut EditorPage, write_count: &str| {
+        show_old_value(page);
+        page.agree_to("Delete it anyway?");
+        page.browser.run(&format!(
+            "let count = 0;
+             beforeNextWrite(url => sendAtOnce('PUT', url, `write ${{++count}}`), {write_count});"
+        ));
+        press_after_another_write(page, "delete");
+    };
+
+    delete_during_writes(page, "3");
+    assert_eq!(page.take_questions(), "“k” has changed since you read it. Delete it anyway?");
+    page.remote.check("GET k -> nil");
+    page.press("undo");
+    page.remote.expect_value("k", "write 3");
+
+    delete_during_writes(page, "Infinity");
+    assert_has(page.messages(), "Could not delete “k”: the key changes faster than");
+    assert_eq!(page.undo_keys(), "");
+    page.remote.check("EXISTS k -> :1");
 }
 
 /// The first attempt deletes the key, so the condition of the second one fails.
