@@ -492,7 +492,11 @@ impl Demo {
     /// counter's history, records an event from which the page explains the loss.
     fn record_copy(&self, port: u16, copy: TaggedCount) {
         let mut tally = lock(&self.workload.tally);
+
+        // The last run may have ended during a partition. But this run began only once its nodes
+        // had caught up with each other, so the first copy that it reads is the surviving one.
         tally.saved_count.get_or_insert(saturating_i64(copy.count));
+
         let overwrite = tally.lineage.replace_copy(port, copy);
         drop(tally);
 

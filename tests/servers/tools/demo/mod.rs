@@ -93,6 +93,25 @@ fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss_in_ci(
     }
 }
 
+/// The first node that the clients read is on the losing side, and has the highest count.
+#[test]
+#[ignore = "starts two demos"]
+fn a_demo_that_was_stopped_during_a_partition_goes_on_from_the_surviving_count_in_ci() {
+    let data_dir = TempDir::new().unwrap();
+    let options = format!("--eventual --data-dir '{}'", data_dir.path().display());
+    let demo = RunningDemo::start(&options);
+    let [loser, _, winner] = demo.ports;
+    demo.post("/clients/pause");
+    demo.change_links(winner, "cut");
+    run_client(loser, "PUT demo-counter 60").success();
+    run_client(winner, "PUT demo-counter 50").success();
+
+    let demo = demo.restart(&options);
+
+    assert_eq!(demo.audit(), 0);
+    assert_eq!(demo.counter("saved_count"), 50);
+}
+
 /// Lets the clients count for a while, and returns the counter once they have stopped.
 fn count_and_pause(demo: &RunningDemo) -> u64 {
     demo.wait_for_more_increments();
