@@ -73,7 +73,7 @@ impl Size {
     }
 
     /// Returns the mean time to live of the values that have an expiry, or 0 if there are none.
-    pub fn average_ttl_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn average_ttl_ms(&self, now_ms: u64) -> u64 {
         if self.expiring == 0 {
             return 0;
         }

@@ -75,7 +75,7 @@ impl Version {
     }
 
     /// Returns whether this is the version of a touch, which does not say what node has made it.
-    pub const fn is_touch(self) -> bool {
+    pub(crate) const fn is_touch(self) -> bool {
         self.origin & TOUCH_FLAG != 0
     }
 

@@ -57,7 +57,7 @@ impl OpResult {
     /// results, takes in memory and between nodes.
     ///
     /// The contents of the variants that no operation produces, such as `Text`, are not counted.
-    pub fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         let content_bytes = match self {
             OpResult::Bytes(value) => value.len(),
             OpResult::Error(message) => message.len(),
@@ -122,7 +122,7 @@ impl ResultKind {
     /// Builds the result of an operation on a key that held `current` before it.
     ///
     /// A write has `succeeded` if its condition held, and a read if the key has a value.
-    pub fn to_result(self, succeeded: bool, current: Option<CurrentValue>) -> OpResult {
+    pub(crate) fn to_result(self, succeeded: bool, current: Option<CurrentValue>) -> OpResult {
         let old_value = current.map(|current| current.value);
 
         match self {

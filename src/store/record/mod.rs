@@ -88,7 +88,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the version if the record has a value that has not expired. `WATCH` compares this.
-    pub fn live_version(&self, now_ms: u64) -> Option<Version> {
+    pub(crate) fn live_version(&self, now_ms: u64) -> Option<Version> {
         if self.current()?.has_expired(|| now_ms) { None } else { Some(self.version) }
     }
 
