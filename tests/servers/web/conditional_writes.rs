@@ -2,6 +2,10 @@
 //! `If-None-Match` happens only if its condition holds. So no client overwrites an update that it
 //! has not seen.
 
+use std::net::TcpStream;
+
+use kvstore::internals::protocol::PeerClient;
+
 use super::counter::check_no_increment_is_lost;
 use super::requests::{NO_VALUE_ETAG, etag_of, fetch_etag, long_poll, put};
 use crate::common::{
@@ -185,6 +189,41 @@ fn without_raft_a_node_with_peers_refuses_a_conditional_write() {
              GET /nodes/{seed_id}/keys/k | If-None-Match: *    -> 501"
         ),
     );
+}
+
+/// A condition that got lost on the way would turn the write into an unconditional one.
+#[test]
+fn the_proxy_passes_on_every_tag_even_an_empty_one() {
+    let cluster = RaftCluster::start_together(2, &["--election-timeout=2500"]);
+    let etag = etag_of(&put(&cluster[0], &[], "old"));
+    let path = format!("/nodes/{}/keys/k", replication_field(&cluster[1], "node_id"));
+
+    http::check(
+        cluster[0].port,
+        &format!(
+            "PUT {path} new | If-None-Match: \"0\", {etag}        -> 412
+             PUT {path} new | If-Match: * | If-None-Match: *     -> 412
+             PUT {path} new | If-Match:                          -> 412
+             GET {path}                                          -> 200 old
+             PUT {path} new | If-Match: \"0\" | If-Match: {etag}  -> 204"
+        ),
+    );
+}
+
+#[test]
+fn a_member_refuses_a_forwarded_write_whose_condition_it_cannot_read() {
+    let server = Server::start(&[]);
+    let id = replication_field(&server, "node_id");
+    let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+    let mut member = PeerClient::open(stream, None).unwrap();
+
+    for condition in ["if-match", "if-unmodified-since yesterday"] {
+        let request = format!("{id} PUT /keys/k v {condition}");
+        let fields: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+        let error = member.request("HTTP", &fields, 1_024).unwrap_err();
+        assert_has(error.to_string(), "malformed condition");
+    }
+    server.connect().check("GET k -> nil");
 }
 
 /// A new cluster numbers its versions from the start again.
