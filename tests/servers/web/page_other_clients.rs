@@ -16,6 +16,7 @@ fn a_single_node_loses_no_write_of_another_client() {
     check_that_a_write_just_before_the_request_survives(&mut page);
     check_that_a_busy_key_is_deleted_only_with_a_current_copy(&mut page);
     check_that_a_resent_delete_keeps_its_copy(&mut page);
+    check_that_a_delete_without_a_copy_spares_a_newer_value(&mut page);
     check_that_an_expiry_is_not_called_a_delete(&mut page);
 }
 
@@ -54,6 +55,7 @@ fn eventual_mode_reads_again_before_it_overwrites() {
 fn check_every_mode(page: &mut EditorPage) {
     check_that_a_write_just_before_the_click_is_asked_about(page);
     check_that_a_write_during_a_question_is_asked_about(page);
+    check_that_undo_spares_a_write_during_its_question(page);
     check_that_the_users_own_writes_are_not_asked_about(page);
     check_that_an_empty_form_follows_the_key(page);
     check_that_edits_keep_the_exact_deadline(page);
@@ -116,6 +118,24 @@ fn check_that_a_write_during_a_question_is_asked_about(page: &mut EditorPage) {
         let is_asked = page.take_questions().contains("“k” has a value that you have not read.");
         assert_eq!(is_asked, result == "theirs", "{during_questions}");
     }
+}
+
+/// The user agrees to restore the value without its expiry, and not to overwrite another one.
+fn check_that_undo_spares_a_write_during_its_question(page: &mut EditorPage) {
+    show_old_value(page);
+    page.enter("ttl", "1000");
+    page.press("put");
+    page.press("delete");
+
+    page.agree_to("Restore it so that it never expires?");
+    page.browser.run(
+        "advanceClock(2000);
+         duringQuestions = [() => sendAtOnce('PUT', urlOf(currentTarget()), 'theirs')];",
+    );
+    page.press("undo");
+
+    page.remote.expect_value("k", "theirs");
+    assert_has(page.messages(), "Could not restore “k”: the key has a new value");
 }
 
 fn check_that_the_users_own_writes_are_not_asked_about(page: &mut EditorPage) {
@@ -227,6 +247,19 @@ fn check_that_a_resent_delete_keeps_its_copy(page: &mut EditorPage) {
     page.press("undo");
 
     page.remote.expect_value("k", "old");
+}
+
+/// The user agrees to lose the value in the form for good, but has not seen the one after it.
+fn check_that_a_delete_without_a_copy_spares_a_newer_value(page: &mut EditorPage) {
+    show_old_value(page);
+    page.agree_to("Undo cannot restore it. Delete it anyway?");
+
+    page.click_and_hold("delete", "GET", "fails");
+    page.remote.set("k", "theirs");
+    page.release();
+
+    page.remote.expect_value("k", "theirs");
+    assert_has(page.messages(), "Could not delete “k”: the key has changed");
 }
 
 fn check_that_an_expiry_is_not_called_a_delete(page: &mut EditorPage) {
