@@ -282,6 +282,18 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_outcome_on_a_branch_is_no_surviving_increment() {
+        let mut lineage = Lineage::default();
+        increment(&mut lineage, 0, A);
+
+        let stale = TaggedCount::default();
+        lineage.record_unknown(1, stale);
+        lineage.replace_copy(B, stale.incremented_by(1));
+
+        assert_eq!(lineage.count_gone(), 0);
+    }
+
+    #[test]
     fn another_clients_value_is_neither_a_fork_nor_an_unknown_outcome() {
         let mut lineage = Lineage::default();
         let own = increment(&mut lineage, 0, A);

@@ -112,6 +112,23 @@ fn a_demo_that_was_stopped_during_a_partition_goes_on_from_the_surviving_count_i
     assert_eq!(demo.counter("saved_count"), 50);
 }
 
+/// Audits run only while a page is open. If the first one came after this write, it would take the
+/// increment for a saved one, and report the receipt as a loss.
+#[test]
+#[ignore = "starts a demo"]
+fn a_write_before_the_first_audit_is_not_part_of_the_saved_count_in_ci() {
+    let demo = RunningDemo::start("");
+    let port = demo.ports[0];
+
+    wait_until("a write is stored", || {
+        demo.post(&format!("/clients/write/{port}"));
+        run_client(port, "EXISTS counter").stdout.contains('1')
+    });
+
+    assert_eq!(demo.audit(), 0);
+    assert_eq!(demo.counter("saved_count"), 0);
+}
+
 /// Lets the clients count for a while, and returns the counter once they have stopped.
 fn count_and_pause(demo: &RunningDemo) -> u64 {
     demo.wait_for_more_increments();
