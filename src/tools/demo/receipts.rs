@@ -55,10 +55,11 @@ impl Acknowledgments {
 
         // A receipt is worthless if the counter does not include its increment. Any shortfall is
         // blamed on the acknowledged increments, so that the count errs on the side of alarm.
-        let saved = usize::try_from(saved_count).unwrap_or(0);
-        let counted = usize::try_from(stored.counter).unwrap_or(0);
-        let shortfall = (saved + stored.receipts.len()).saturating_sub(counted);
+        let expected = saved_count.saturating_add_unsigned(stored.receipts.len() as u64);
+        let shortfall = usize::try_from(expected.saturating_sub(stored.counter)).unwrap_or(0);
 
+        // Another client may have left a negative count, which has no increments to lose.
+        let saved = usize::try_from(saved_count).unwrap_or(0);
         due.len() - with_receipt + shortfall.min(saved + with_receipt)
     }
 
@@ -113,6 +114,14 @@ mod tests {
         assert_eq!(acknowledgments.count_lost(3, 50, &stored(53, &[0, 1, 2])), 0);
         assert_eq!(acknowledgments.count_lost(3, 50, &stored(52, &[0, 1, 2])), 1);
         assert_eq!(acknowledgments.count_lost(3, 50, &stored(0, &[])), 53);
+    }
+
+    #[test]
+    fn a_negative_saved_count_is_no_loss_and_hides_none() {
+        let acknowledgments = three_acknowledgments();
+
+        assert_eq!(acknowledgments.count_lost(3, -5, &stored(-2, &[0, 1, 2])), 0);
+        assert_eq!(acknowledgments.count_lost(3, -5, &stored(-3, &[0, 1, 2])), 1);
     }
 
     #[test]
