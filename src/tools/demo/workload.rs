@@ -62,7 +62,7 @@ pub(super) type RunId = u32;
 enum AttemptOutcome {
     InFlight,
     Acknowledged,
-    /// The node was down, or replied that it had stored nothing.
+    /// The node was down, or replied that it had not stored the increment.
     Refused,
     Unknown,
 }
@@ -227,6 +227,10 @@ impl AttemptOutcome {
                 "CLUSTERDOWN" | "LOADING" | "EXECABORT" | "OOM" => AttemptOutcome::Refused,
                 _ => AttemptOutcome::Unknown,
             },
+            // The transaction has run, but its `INCR` has failed, as on a value that is no number.
+            Ok(Response::Array(replies)) if matches!(replies[..], [Response::Error(..), ..]) => {
+                AttemptOutcome::Refused
+            }
             _ => AttemptOutcome::Unknown,
         }
     }

@@ -129,6 +129,22 @@ fn a_write_before_the_first_audit_is_not_part_of_the_saved_count_in_ci() {
     assert_eq!(demo.counter("saved_count"), 0);
 }
 
+/// `INCR` fails, but the rest of its transaction still stores a receipt. The page must not conclude
+/// that a write has timed out, and is in the counter all the same.
+#[test]
+#[ignore = "starts a demo"]
+fn an_increment_of_a_counter_that_is_no_number_counts_as_refused_in_ci() {
+    let demo = RunningDemo::start("");
+    let leader = demo.leader();
+    run_client(leader, "SET counter hello").success();
+
+    demo.post(&format!("/clients/write/{leader}"));
+
+    assert_eq!(demo.audit(), 0);
+    assert_eq!(demo.counter("stored_unknown"), 0);
+    assert_eq!(demo.counter("refused"), 1);
+}
+
 /// Lets the clients count for a while, and returns the counter once they have stopped.
 fn count_and_pause(demo: &RunningDemo) -> u64 {
     demo.wait_for_more_increments();
