@@ -126,13 +126,16 @@ impl Lineage {
     pub(super) fn replace_copy(&mut self, port: u16, new: TaggedCount) -> Option<Overwrite> {
         let new = self.verify(new);
         let old = self.copies.insert(port, new)?;
+
+        // A value that this run has not written has none of its increments to lose.
         let included_before = self.write_of(old)?.included;
         if new.writer.is_none() {
             return Some(Overwrite::OtherClient);
         }
 
-        // Walk back along both branches until they meet. `None` sorts before every attempt. Two
-        // histories that began at different values never meet.
+        // Walk back along both branches until they meet, always from the later write. `None` sorts
+        // before every attempt. Two histories that began at different values never meet: `write_of`
+        // finds no write at the start of one, and `?` returns.
         let mut old_ancestor = old;
         let mut new_ancestor = new;
         while old_ancestor != new_ancestor {

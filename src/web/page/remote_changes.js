@@ -58,8 +58,9 @@ function hasRemoteChange() {
 }
 
 /**
- * Reads the key, and returns the revision that Put must expect. If the key has changed since the revision
- * `known`, this asks the user, and throws unless the user agrees.
+ * Reads the key, and returns what Put must expect: a revision, null for no value, or `ANY_REVISION`. If the
+ * read fails, or another write has replaced the revision `known`, this asks the user, and throws unless the
+ * user agrees. An expiry is no such write. `deadline` serves only to word the question.
  */
 async function readBeforeOverwrite(target, known, deadline) {
   let current;
