@@ -72,7 +72,7 @@ function describeSurplus({ stored_unknown: count = 0 }) {
 
 /** Explains why the counter exceeds the acknowledgments after a restart with `--data-dir`, or returns "". */
 function describeStart({ saved_count: count }) {
-  return count === 0 ? "" : `The counter was at ${formatNumber(count)} when this demo started.`;
+  return count === 0 ? "" : `The counter was at ${formatNumber(count)} when this demo first read it.`;
 }
 
 function describeLoad() {
