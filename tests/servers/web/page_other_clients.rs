@@ -14,7 +14,7 @@ fn a_single_node_loses_no_write_of_another_client() {
 
     check_every_mode(&mut page);
     check_that_a_write_just_before_the_request_survives(&mut page);
-    check_that_a_busy_key_is_deleted_only_with_a_current_copy(&mut page);
+    check_that_a_busy_key_is_deleted_with_a_current_copy_or_with_consent(&mut page);
     check_that_a_resent_delete_keeps_its_copy(&mut page);
     check_that_a_delete_without_a_copy_spares_a_newer_value(&mut page);
     check_that_an_expiry_is_not_called_a_delete(&mut page);
@@ -30,7 +30,7 @@ fn raft_mode_loses_no_write_of_another_client() {
 
     check_every_mode(&mut page);
     check_that_a_write_just_before_the_request_survives(&mut page);
-    check_that_a_busy_key_is_deleted_only_with_a_current_copy(&mut page);
+    check_that_a_busy_key_is_deleted_with_a_current_copy_or_with_consent(&mut page);
 }
 
 #[test]
@@ -215,27 +215,36 @@ fn check_that_a_write_just_before_the_request_survives(page: &mut EditorPage) {
 }
 
 /// The user agrees to delete a key that has changed, and it goes on changing.
-fn check_that_a_busy_key_is_deleted_only_with_a_current_copy(page: &mut EditorPage) {
-    let delete_during_writes = |page: &mut EditorPage, write_count: &str| {
-        show_old_value(page);
-        page.agree_to("Delete it anyway?");
-        page.browser.run(&format!(
-            "let count = 0;
-             beforeNextWrite(url => sendAtOnce('PUT', url, `write ${{++count}}`), {write_count});"
-        ));
-        press_after_another_write(page, "delete");
-    };
-
-    delete_during_writes(page, "3");
+fn check_that_a_busy_key_is_deleted_with_a_current_copy_or_with_consent(page: &mut EditorPage) {
+    show_old_value(page);
+    delete_during_writes(page, 2);
     assert_eq!(page.take_questions(), "“k” has changed since you read it. Delete it anyway?");
     page.remote.check("GET k -> nil");
     page.press("undo");
-    page.remote.expect_value("k", "write 3");
+    page.remote.expect_value("k", "write 2");
 
-    delete_during_writes(page, "Infinity");
+    show_old_value(page);
+    delete_during_writes(page, 100);
+    assert_has(page.take_questions(), "so Undo may restore an older value");
     assert_has(page.messages(), "Could not delete “k”: the key changes faster than");
     assert_eq!(page.undo_keys(), "");
     page.remote.check("EXISTS k -> :1");
+
+    show_old_value(page);
+    page.agree_to("Undo may restore an older value");
+    delete_during_writes(page, 100);
+    assert_eq!(page.undo_keys(), "k");
+    page.remote.check("GET k -> nil");
+}
+
+/// Another client writes before the click, and before each of the page's next `count` writes.
+fn delete_during_writes(page: &EditorPage, count: usize) {
+    page.agree_to("Delete it anyway?");
+    page.browser.run(&format!(
+        "let number = 0;
+         beforeNextWrite(url => sendAtOnce('PUT', url, `write ${{++number}}`), {count});"
+    ));
+    press_after_another_write(page, "delete");
 }
 
 /// The first attempt deletes the key, so the condition of the second one fails.
