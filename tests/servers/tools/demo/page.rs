@@ -217,6 +217,18 @@ fn the_eventual_demo_tells_past_losses_from_coming_ones_and_names_only_a_cause_i
 
 #[test]
 #[ignore = "drives a browser"]
+fn the_raft_demo_does_not_blame_raft_for_an_overwritten_counter() {
+    let Some((browser, demo)) = open_demo_page("") else { return };
+    demo.wait_for_more_increments();
+    wait_for_part(&browser, "#audit", "checked against the data");
+
+    run_client(demo.leader(), "SET counter 0").success();
+
+    wait_for_part(&browser, "#audit", "including any that another client has overwritten");
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn the_second_click_of_a_double_click_does_not_undo_the_first() {
     let Some((browser, demo)) = open_demo_page("--eventual") else { return };
     let port = demo.ports[0];
