@@ -26,6 +26,22 @@ fn no_entry_is_applied_while_dbsize_counts_the_keys() {
     });
 }
 
+/// Likewise, a backup could have half of an `MSET`. Real clients rarely hit that moment.
+#[test]
+fn no_entry_is_applied_while_an_export_begins() {
+    let (leader, _) = elected_leader(&ModelDisk::default());
+    let node = serve_clients(&leader);
+
+    thread::scope(|scope| {
+        // An export begins by locking every shard, so this holds it up.
+        let _locked = node.store.lock_for_write(b"k");
+        scope
+            .spawn(|| node.begin_export(None, &mut ConnectionState::default()).expect("an export"));
+
+        wait_for("the pause", || leader.consensus.applier.is_locked().then_some(()));
+    });
+}
+
 /// `READONLY` allows stale reads, but `FLUSHDB` is a write. A key that it overlooked would survive.
 #[test]
 fn flushdb_after_readonly_deletes_a_key_that_has_not_reached_the_follower_yet() {
