@@ -242,6 +242,28 @@ fn an_etag_from_another_raft_cluster_never_matches() {
     assert_eq!(write.status, 412);
 }
 
+/// A node that starts from a copy of its directory counts the same terms and indexes again, so its
+/// next write gets the version of a write that the copy has undone.
+#[test]
+fn the_etag_of_an_undone_write_does_not_match_the_write_that_reuses_its_version() {
+    let mut original = Node::raft().with(&[FAST_ELECTIONS]).start();
+    assert_eq!(put(&original, &[], "first").status, 204);
+    original.stop();
+    let mut copy = Node::copy_of(&original.directory()).with(&["--raft", FAST_ELECTIONS]).start();
+    original.restart();
+
+    let undone = etag_of(&put(&original, &[], "undone"));
+    let current = etag_of(&put(&copy, &[], "repaired"));
+    assert_eq!(undone.split('-').next(), current.split('-').next(), "the version is reused");
+
+    assert_eq!(put(&copy, &[&format!("If-Match: {undone}")], "edited").status, 412);
+    assert_eq!(long_poll(&mut copy.connect(), &undone, 0).summary(), "200 repaired");
+
+    // An ETag still outlasts a restart.
+    copy.restart();
+    assert_eq!(put(&copy, &[&format!("If-Match: {current}")], "edited").status, 204);
+}
+
 /// Sends a write, and asserts that the response has `status` and the ETag that the key has
 /// afterwards. Returns that ETag.
 #[track_caller]
