@@ -13,6 +13,7 @@ use super::connection_state::Activity;
 use crate::base::clock;
 use crate::base::error::Result;
 use crate::base::types::LogPosition;
+use crate::command::operation::{Mutation, Operation};
 use crate::config::Configuration;
 use crate::peers::link::inbound::InboundPeer;
 
@@ -62,19 +63,34 @@ impl Context<'_> {
         }
     }
 
-    /// Waits until an expiry can be computed from this node's time, which after a suspend needs a
-    /// peer's clock. Fails if no peer answers. The caller must hold no lock.
+    /// After a suspend, waits for a peer's clock if one of `mutations` depends on the time. Fails
+    /// if no peer answers. The caller must hold no lock.
     #[inline]
-    pub(super) fn wait_for_reliable_time(&mut self) -> Result<()> {
+    pub(super) fn wait_for_reliable_time(&mut self, mutations: &[Mutation]) -> Result<()> {
         // Only a reading of the clock notices a jump. One for each batch is enough, because a later
         // suspend comes after the batch's requests were sent.
         self.activity.batch_time();
 
-        if clock::global().may_lag() {
+        let mut operations = mutations.iter().filter_map(Mutation::operation);
+        if clock::global().may_lag() && operations.any(|operation| self.needs_time(operation)) {
             self.activity.forget_batch_time();
             clock::global().wait_while_lagging()?;
         }
         Ok(())
+    }
+
+    /// Returns whether `operation` computes an expiry, or uses a value whose expiry is in doubt.
+    /// `GETEX k PERSIST` would return such a value, and even keep it for good.
+    #[cold]
+    fn needs_time(&self, operation: &Operation) -> bool {
+        // `DEL` removes the value whether or not that has expired, so a user can still log out.
+        let ignores_value =
+            operation.is_blind_write() || *operation == Operation::delete(operation.key);
+
+        let expiry_ms =
+            self.node.store.with_entry(operation.key, |entry| entry?.record().expiry_ms);
+        let is_in_doubt = clock::global().now_bounds().is_in_doubt(expiry_ms);
+        operation.has_relative_expiry() || (is_in_doubt && !ignores_value)
     }
 
     /// Records that the batch has written, so that a failed commit has an unknown outcome.

@@ -4,7 +4,7 @@
 //! needs one too. So the session returns the key still locked, and the caller copies the value
 //! straight from the store into its reply.
 
-use crate::base::clock::cluster_time_ms;
+use crate::base::clock;
 use crate::base::error::Result;
 use crate::command::operation::CurrentValue;
 use crate::store::locked_key::ReadGuard;
@@ -29,22 +29,28 @@ pub(crate) enum KeyRead<'a> {
     Expired,
 }
 
+/// Whether a value has expired depends on whether this machine was suspended. The caller must
+/// unlock the key, call [`clock::ClusterClock::wait_to_check_expiry`], and read again.
+pub(crate) struct ExpiryInDoubt;
+
 impl KeyRead<'_> {
     /// Returns the key's value, or `None` if it has none.
     #[inline(always)]
-    pub(crate) fn current(&self) -> Option<CurrentValue<'_>> {
-        let current = self.entry()?.current()?;
-        if self.is_hidden(current) { None } else { Some(current) }
+    pub(crate) fn current(&self) -> Result<Option<CurrentValue<'_>>, ExpiryInDoubt> {
+        let Some(current) = self.entry().and_then(Entry::current) else { return Ok(None) };
+        if self.is_hidden(current)? { Ok(None) } else { Ok(Some(current)) }
     }
 
     /// Like [`Self::current`], but returns the whole record, which includes the version.
-    pub(crate) fn record(&self) -> Option<Record<'_>> {
-        let record = self.entry()?.record();
-        if self.is_hidden(record.current()?) { None } else { Some(record) }
+    pub(crate) fn record(&self) -> Result<Option<Record<'_>>, ExpiryInDoubt> {
+        let Some(record) = self.entry().map(Entry::record) else { return Ok(None) };
+        let Some(current) = record.current() else { return Ok(None) };
+        if self.is_hidden(current)? { Ok(None) } else { Ok(Some(record)) }
     }
 
+    /// Returns the key's entry, which may be a tombstone or an expired value.
     #[inline(always)]
-    fn entry(&self) -> Option<&Entry> {
+    pub(crate) fn entry(&self) -> Option<&Entry> {
         match self {
             KeyRead::UnlessExpired(locked) | KeyRead::Stored(locked) => locked.entry(),
             KeyRead::Unapplied(entry) => entry.as_ref(),
@@ -53,7 +59,15 @@ impl KeyRead<'_> {
     }
 
     #[inline(always)]
-    fn is_hidden(&self, current: CurrentValue) -> bool {
-        matches!(self, KeyRead::UnlessExpired(_)) && current.has_expired(cluster_time_ms)
+    fn is_hidden(&self, current: CurrentValue) -> Result<bool, ExpiryInDoubt> {
+        if current.expiry_ms.is_none() || !matches!(self, KeyRead::UnlessExpired(_)) {
+            return Ok(false);
+        }
+
+        let now = clock::global().now_bounds();
+        if now.is_in_doubt(current.expiry_ms) {
+            return Err(ExpiryInDoubt);
+        }
+        Ok(current.has_expired(|| now.cluster_ms))
     }
 }

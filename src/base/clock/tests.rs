@@ -141,6 +141,11 @@ fn a_time_that_counts_as_reliable_is_correct_after_any_suspend() {
             }
 
             assert_eq!(clock.is_reliable(), clock.now_ms() == machine.wall_ms(), "seed {seed}");
+
+            // A value that has just expired never looks live, and a live one is never in doubt.
+            let now = clock.now_bounds();
+            assert_eq!(now.is_in_doubt(Some(machine.wall_ms())), clock.may_lag(), "seed {seed}");
+            assert!(!now.is_in_doubt(Some(machine.wall_ms() + 1)), "seed {seed}");
         }
     }
 }

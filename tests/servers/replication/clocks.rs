@@ -10,8 +10,8 @@ use std::time::UNIX_EPOCH;
 
 use super::wrong_clock::{DAY_MS, WrongClock};
 use crate::common::{
-    FAST_ELECTIONS, Node, RaftCluster, Server, assert_like, assert_ok, free_port, query, readiness,
-    replicate, replication_number, start_in_memory, start_linked, wait_for_peer_row,
+    FAST_ELECTIONS, Node, RaftCluster, Server, assert_like, assert_ok, free_port, http, query,
+    readiness, replicate, replication_number, start_in_memory, start_linked, wait_for_peer_row,
     wait_for_peer_state, wait_for_reply, wait_for_value, wait_until, wait_until_lost,
     wait_until_ready,
 };
@@ -23,6 +23,16 @@ const WRITES_FOR_AN_HOUR: [&str; 5] = [
     "SET k v; EXPIRE k 3600",
     "SET k v; GETEX k EX 3600",
     "MULTI; SET k v; EXPIRE k 3600; EXEC",
+];
+
+/// Each way to read the key `session`, with the replies if it has no value.
+const READS_OF_SESSION: [(&str, &str); 6] = [
+    ("GET session", "nil"),
+    ("READONLY; GET session", "+OK; nil"),
+    ("TTL session", ":-2"),
+    ("MGET session missing", "[nil, nil]"),
+    ("GETEX session PERSIST", "nil"),
+    ("MULTI; GET session; EXEC", "+OK; +QUEUED; [nil]"),
 ];
 
 // A day is 86,400 s. A measured difference is not exact, so these match only its first digits.
@@ -93,24 +103,58 @@ fn a_value_that_is_written_right_after_a_suspend_gets_its_whole_lifetime() {
     }
 }
 
+/// The node cannot tell whether a day has passed, so `session` may or may not have expired.
 #[test]
-fn after_a_suspend_a_node_that_reaches_no_peer_refuses_only_relative_expiries() {
+fn after_a_suspend_a_node_that_reaches_no_peer_refuses_only_what_depends_on_the_time() {
     let Some(clock) = WrongClock::create(0) else { return };
     let [a, mut b] = start_linked([Node::disk(), Node::disk()].map(|node| clock.attach_to(node)));
-    replicate(&a, "SET k v", &b);
+    assert_ok(&a, "SET k v");
+    assert_ok(&a, "SET session v EX 3600");
+    assert_ok(&a, "SET logout v EX 3600");
+    replicate(&a, "SET year v EX 31536000", &b);
     b.kill();
     wait_until_lost(&a, b.port);
     let mut connection = a.connect();
 
     clock.set_ahead(DAY_MS);
 
+    for (read, _) in READS_OF_SESSION {
+        assert_like(connection.query(read), "…-CLUSTERDOWN …after a suspend…");
+    }
+    http::check(a.port, "GET /keys/session -> 503");
     for write in WRITES_FOR_AN_HOUR {
         assert_like(connection.query(write), "…-CLUSTERDOWN …after a suspend…(not stored)");
     }
-    connection.check("TTL k; SET k v EXAT 4200000000 -> :-1; +OK");
+    connection.check(
+        "TTL k; SET k v EXAT 4200000000 -> :-1; +OK
+         GET year; MGET year missing    -> 'v'; ['v', nil]
+         KEYS sess*; DEL logout         -> ['session']; :1",
+    );
 
     b.restart();
     wait_for_reply(&a, "SET k v EX 3600", "OK");
+    connection.check("GET session -> nil");
+}
+
+/// Each read is the first request after a suspend, and usually comes before a peer's clock.
+#[test]
+fn no_read_returns_a_value_that_has_expired_during_a_suspend() {
+    let Some(clock) = WrongClock::create(0) else { return };
+    let eventual = start_linked([Node::memory(), Node::memory()].map(|node| clock.attach_to(node)));
+    let raft =
+        RaftCluster::from_nodes([Node::raft(), Node::raft()].map(|node| clock.attach_to(node)));
+
+    let mut days = 0;
+    for node in [&eventual[0], &raft[0], &raft[1]] {
+        for (read, reply) in READS_OF_SESSION {
+            let mut connection = node.connect();
+            connection.check("SET session v EX 3600; GET session -> +OK; 'v'");
+
+            days += 1;
+            clock.set_ahead(days * DAY_MS);
+            connection.check(&format!("{read} -> {reply}"));
+        }
+    }
 }
 
 /// The leader has deleted one key of a group, and the others still look live by the follower's
