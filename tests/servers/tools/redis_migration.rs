@@ -134,6 +134,10 @@ fn an_export_is_complete_although_redis_closes_its_connections() {
 
             export_from(redis.port).expect(0, "…kvstore-export-ends…", "…exported 50 keys…");
 
+            // Redis 8 closes no connection for `maxmemory-clients` here.
+            if limit.starts_with("maxmemory") && connection.info_number("evicted_clients") == 0 {
+                continue;
+            }
             let opened = connection.info_number("total_connections_received") - count_before;
             assert!(opened >= connections_min, "{opened} connections with {policy} and {limit}");
         }
