@@ -5,7 +5,8 @@
 //! operating system releases it when the process ends, even after `kill -9`, so a crash never
 //! leaves a stale lock behind.
 //!
-//! Windows and NFS cannot lock a directory, so a server locks the file `lock` as well. That file
+//! Windows cannot lock a directory. On NFS, Linux grants that lock without telling the file server,
+//! so it holds for one machine only. A server therefore locks the file `lock` as well. That file
 //! alone is a weaker guard: if a start script removes it as stale, the next server locks a new one.
 //!
 //! A lock belongs to the file, not to its name. After `cp -al`, a server on the original directory

@@ -1,6 +1,7 @@
-//! A node's first start in a directory that has a user's file.
+//! A node's first start, in a directory that has a user's file or on a disk that fails.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use super::log_user::{LogUser, ROLES, Role};
 use super::*;
@@ -59,5 +60,24 @@ fn a_first_start_leaves_files_with_other_names_alone() {
         run_node(&disk, Role::Standalone).expect(name);
 
         assert_eq!(disk.contents(name), NOTES);
+    }
+}
+
+/// If the node served without its manifest, the start after a crash would take that for a loss.
+#[test]
+fn a_first_start_leaves_a_valid_directory_whichever_operation_fails() {
+    for operation in 0.. {
+        let disk = ModelDisk::default();
+        disk.fail_once_after(operation, ErrorKind::StorageFull);
+        let started = LogUser::start(&disk, Role::Standalone);
+        if disk.has_pending_failure() {
+            assert!(operation > 0, "the start does not use the disk");
+            break;
+        }
+
+        if let Ok(node) = started {
+            node.write_frames(1).unwrap();
+        }
+        LogUser::start(&disk, Role::Standalone).expect("nothing is damaged");
     }
 }

@@ -1,0 +1,149 @@
+//! Whether a node with a full disk takes a snapshot, resumes its log, or waits.
+
+use std::sync::atomic::Ordering;
+
+use super::*;
+use crate::durability::compactor::Compactor;
+use crate::durability::outage::{FAILURES_BEFORE_RESUMING, Outage};
+use crate::durability::reserve::{self, RESERVE_FILE};
+
+const VALUE: &[u8] = &[b'v'; 10_000];
+const KEY_COUNT: usize = 20;
+
+/// Too little for a snapshot of all keys.
+const RESERVED_BYTES: usize = KEY_COUNT / 2 * VALUE.len();
+/// Enough for the failed write, but not for a snapshot, even with the reserve.
+const ROOM_FOR_LOG: usize = 3 * VALUE.len();
+
+/// A node whose last write has found the disk full.
+struct FullNode {
+    driver: Driver,
+    compactor: Compactor,
+    outage: Outage,
+}
+
+impl FullNode {
+    /// The node has written each key `rounds` times.
+    fn after_rounds(rounds: usize) -> Self {
+        let mut driver = Driver::new(FsyncPolicy::Always);
+        for number in 0..rounds * KEY_COUNT {
+            driver.put(&format!("key{}", number % KEY_COUNT), VALUE);
+        }
+        driver.persist().unwrap();
+        reserve::extend(&driver.disk, RESERVED_BYTES as u64).unwrap();
+
+        set_free_bytes(&driver.disk, 0);
+        driver.put("last", VALUE);
+        driver.persist().expect_err("the disk is full");
+
+        let compactor = Compactor::new(Arc::clone(&driver.log), Arc::clone(&driver.store), None);
+        let outage = Outage::begin(&driver.log);
+        FullNode { driver, compactor, outage }
+    }
+
+    /// Takes a turn of the compactor, and returns whether the log is writable afterwards.
+    fn try_to_end_outage(&mut self) -> bool {
+        let _ = self.outage.try_to_end(&self.compactor);
+        !self.driver.log.is_read_only()
+    }
+
+    fn snapshot_count(&self) -> u64 {
+        self.driver.log.stats.compactions.load(Ordering::Relaxed)
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.driver.disk.all_contents().get(RESERVE_FILE).map_or(0, Vec::len)
+    }
+
+    fn assert_nothing_is_lost(&self) {
+        assert_survives_power_losses(&self.driver.disk, 2, &live_values(&self.driver.store));
+    }
+}
+
+fn set_free_bytes(disk: &ModelDisk, free_bytes: usize) {
+    let free_bytes = Some(free_bytes);
+    disk.set_faults(Faults { free_bytes, reports_free_bytes: true, ..Faults::default() });
+}
+
+/// A failed snapshot would give up the reserve, and any attempt to write would take the last free
+/// space from the other users of the disk.
+#[test]
+fn a_node_with_only_live_data_leaves_the_disk_alone_until_its_log_fits() {
+    let mut node = FullNode::after_rounds(1);
+    let operations_before = node.driver.disk.operation_count();
+
+    set_free_bytes(&node.driver.disk, VALUE.len() / 2);
+    assert!(!node.try_to_end_outage());
+    assert_eq!(node.driver.disk.operation_count(), operations_before);
+
+    set_free_bytes(&node.driver.disk, ROOM_FOR_LOG);
+    assert!(node.try_to_end_outage());
+    assert_eq!(node.snapshot_count(), 0);
+    assert_eq!(node.reserved_bytes(), RESERVED_BYTES);
+    node.assert_nothing_is_lost();
+}
+
+#[test]
+fn deletes_make_a_snapshot_worthwhile_that_fits_into_the_reserve() {
+    let mut node = FullNode::after_rounds(1);
+    assert!(!node.try_to_end_outage());
+
+    for number in KEY_COUNT / 4..KEY_COUNT {
+        node.driver.delete(&format!("key{number}"));
+    }
+
+    assert!(node.try_to_end_outage());
+    assert_eq!(node.snapshot_count(), 1);
+    node.assert_nothing_is_lost();
+}
+
+/// Until the log resumes, other nodes on the disk can use the reserve for their snapshots.
+#[test]
+fn a_node_whose_snapshots_keep_failing_resumes_and_takes_its_reserve_back() {
+    let mut node = FullNode::after_rounds(2);
+    set_free_bytes(&node.driver.disk, ROOM_FOR_LOG);
+
+    for _ in 1..FAILURES_BEFORE_RESUMING {
+        assert!(!node.try_to_end_outage());
+        assert_eq!(node.reserved_bytes(), 0);
+    }
+
+    set_free_bytes(&node.driver.disk, RESERVED_BYTES + ROOM_FOR_LOG);
+    assert!(node.try_to_end_outage());
+    assert_eq!(node.snapshot_count(), 0);
+    assert_eq!(node.reserved_bytes(), RESERVED_BYTES);
+    node.assert_nothing_is_lost();
+}
+
+/// If the log filled the reserve's space too, not even deleting keys would help afterwards.
+#[test]
+fn a_node_does_not_resume_in_the_space_of_its_reserve() {
+    let mut node = FullNode::after_rounds(2);
+
+    for _ in 0..2 * FAILURES_BEFORE_RESUMING {
+        assert!(!node.try_to_end_outage());
+    }
+}
+
+#[test]
+fn a_node_does_not_resume_in_the_space_of_a_removed_log() {
+    let mut node = FullNode::after_rounds(1);
+
+    node.driver.disk.remove(FIRST_LOG).unwrap();
+
+    assert!(!node.try_to_end_outage());
+    assert!(node.try_to_end_outage(), "a snapshot fits now");
+    node.assert_nothing_is_lost();
+}
+
+#[test]
+fn a_snapshot_that_can_wait_is_not_tried_if_it_is_known_not_to_fit() {
+    let mut node = FullNode::after_rounds(1);
+    set_free_bytes(&node.driver.disk, ROOM_FOR_LOG);
+    assert!(node.try_to_end_outage());
+    let operations_before = node.driver.disk.operation_count();
+
+    node.compactor.compact().expect_err("the snapshot does not fit");
+
+    assert_eq!(node.driver.disk.operation_count(), operations_before);
+}
