@@ -249,10 +249,14 @@ fn the_etag_of_an_undone_write_does_not_match_the_write_that_reuses_its_version(
     let mut original = Node::raft().with(&[FAST_ELECTIONS]).start();
     assert_eq!(put(&original, &[], "first").status, 204);
     original.stop();
-    let mut copy = Node::copy_of(&original.directory()).with(&["--raft", FAST_ELECTIONS]).start();
-    original.restart();
+    let copy = Node::copy_of(&original.directory()).with(&["--raft", FAST_ELECTIONS]);
 
+    original.restart();
     let undone = etag_of(&put(&original, &[], "undone"));
+    original.stop();
+
+    // On another port, the copy would spend an index on its new address.
+    let mut copy = copy.on_port(original.port).start();
     let current = etag_of(&put(&copy, &[], "repaired"));
     assert_eq!(undone.split('-').next(), current.split('-').next(), "the version is reused");
 
