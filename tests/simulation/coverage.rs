@@ -59,7 +59,7 @@ events! {
     RAFT_SIZE_LIMITS: AppendFull, GrownAppendFull, ForwardFull, ReadPassedWrite;
     TRANSFER_SIZE_LIMITS: TransferSplit;
     TRANSFER_RACES: WriteDuringTransfer;
-    LASTING_FAULTS: LinksStayBlocked, LargeAppendLost;
+    LASTING_FAULTS: LinksStayBlocked, LargeAppendLost, LateNoticeSent;
 }
 
 /// How often each event has occurred, in one run or in several.

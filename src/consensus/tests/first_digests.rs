@@ -55,8 +55,8 @@ fn run_transfer(leader_store: &KeyValueStore, base: EntryId, follower: &TestNode
             replies.push(serve_request(&node, &mut session, request));
         }
 
-        let installed = transfer.handle_replies(&requests, &replies, leader_store, NOW_MS);
-        if installed.expect("valid replies").is_some() {
+        transfer.handle_replies(&requests, &replies, leader_store, NOW_MS).expect("valid replies");
+        if !transfer.is_active() {
             return;
         }
     }

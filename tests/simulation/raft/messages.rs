@@ -39,7 +39,7 @@ pub enum Message {
 pub enum Request {
     Append(AppendEntries),
     Vote(RequestVote),
-    /// The notice of a leader that has resigned from this term.
+    /// The notice of a node that no longer leads this term.
     Notice(Term),
     /// Requests of a follower's clients, for the leader.
     Forward(PeerRequest),

@@ -55,6 +55,7 @@ pub fn lasting_faults(cluster: &mut Cluster) {
 
     cluster.heal_network();
     configure_and_start(cluster);
+    cluster.settings.sends_late_notices = true;
     cluster.heal();
     cluster.check_liveness();
 
@@ -121,6 +122,7 @@ fn configure_and_start(cluster: &mut Cluster) {
     cluster.settings = Settings {
         step_ms_max,
         has_membership_churn: net.one_in(2),
+        sends_late_notices: false,
         entries_per_append_max: net.pick(&[1, 3, usize::MAX]),
         elections_per_kill: net.pick(&[2, NEVER, NEVER]),
         requests_per_crash: net.pick(&[20, 200, NEVER]),
