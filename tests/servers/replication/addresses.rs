@@ -1,18 +1,20 @@
 //! Unusual addresses: a link-local IPv6 address works, so does a `localhost` that does not resolve,
-//! and a password in an address is never printed.
+//! a node recognizes its own host name, and a password in an address is never printed.
 //!
 //! Redis clients accept URLs such as `redis://user:password@host:port`. This store refuses
 //! them. If its error repeated the address, the password would end up in logs and bug reports.
 
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use kvstore::client::Client;
 
 use crate::common::network::Network;
 use crate::common::{
-    FAULT_INJECTION, Node, Output, Server, assert_like, binary, command_from,
+    FAULT_INJECTION, Node, Output, Server, assert_like, binary, command_from, have,
     have_network_namespace, have_privilege, kvstore, query, require, run, run_kvstore, split_args,
-    wait_for_text,
+    wait_for_text, wait_until_ready,
 };
 
 /// Ways to put a password into an address. Each password contains `hunter`.
@@ -44,6 +46,36 @@ fn clients_and_peers_reach_localhost_even_if_it_does_not_resolve() {
     let output = run(command_from(format!("{isolated} '{hide_name}; {steps}'")).arg(binary()), "");
 
     assert_eq!(output.stdout, "blue\n", "{output:?}");
+}
+
+/// Debian maps a machine's own name to 127.0.1.1, where the node does not listen. If every node has
+/// the same seeds, each would wait for itself.
+#[test]
+fn a_node_does_not_wait_for_its_own_host_name_in_either_mode() {
+    require!(have("unshare", "util-linux") && have("hostname", "hostname"));
+    let directory = tempfile::tempdir().unwrap();
+    let hosts = directory.path().join("hosts");
+    fs::write(&hosts, "127.0.0.1 localhost\n127.0.1.1 kv1\n").unwrap();
+    require!(have_privilege("name a machine", &mut on_machine_kv1(&hosts, Path::new("true"))));
+
+    let raft_node = || Node::raft().with(&["--bootstrap-expect=2"]);
+    for [a, b] in [[Node::memory(), Node::memory()], [raft_node(), raft_node()]] {
+        let own_seed = format!("--peer=kv1:{}", a.port);
+        let program = on_machine_kv1(&hosts, binary());
+
+        let a = a.with_program(program).with(&[&own_seed]).peer(b.port).start();
+        let _b = b.peer(a.port).start();
+
+        wait_until_ready(&a);
+    }
+}
+
+/// Returns a command that runs `program` with the host name `kv1`, and `hosts` as `/etc/hosts`.
+fn on_machine_kv1(hosts: &Path, program: &Path) -> Command {
+    let script = "mount --bind \"$0\" /etc/hosts && hostname kv1 && exec \"$@\"";
+    let mut command = command_from("unshare --map-root-user --mount --uts sh -c");
+    command.arg(script).arg(hosts).arg(program);
+    command
 }
 
 /// A link-local address such as `fe80::1%peers` is usable only together with the name of its

@@ -83,6 +83,11 @@ pub fn open_files_max() -> Option<usize> {
     usize::try_from(soft_limit).ok()
 }
 
+/// Returns this machine's name on Linux, and `None` elsewhere.
+pub fn host_name() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().into())
+}
+
 /// Returns the number of open file descriptors, including sockets, or `None` if it is unknown.
 pub fn open_files() -> Option<usize> {
     let directory = if IS_LINUX { "/proc/self/fd" } else { "/dev/fd" };

@@ -58,6 +58,11 @@ pub fn open_files_max() -> Option<usize> {
     None
 }
 
+/// Returns `None`, because only Linux needs this machine's name.
+pub fn host_name() -> Option<String> {
+    None
+}
+
 /// Returns `None`, because Windows does not count files and sockets separately from other handles.
 pub fn open_files() -> Option<usize> {
     None
