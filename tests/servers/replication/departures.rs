@@ -4,8 +4,9 @@
 //! the tombstone, and B would bring the key back when it resumes.
 
 use crate::common::{
-    FAULT_INJECTION, Node, assert_ok, peer_row, query, replicate, replication_field,
-    replication_number, run_client, start_linked, wait_for_reply, wait_for_value, wait_until,
+    FAULT_INJECTION, Node, assert_like, assert_ok, peer_row, query, replicate, replication_field,
+    replication_number, run_client, start_in_memory, start_linked, wait_for_peer_state,
+    wait_for_reply, wait_for_value, wait_until, wait_until_ready,
 };
 
 const SHORT_GRACE: &str = "--tombstone-grace=1";
@@ -50,4 +51,21 @@ fn a_silent_member_keeps_its_tombstones_and_fails_a_deletion_by_prefix() {
     b.set_partitioned(false);
     wait_for_value(&a, "other:1", Some("v"));
     wait_for_value(&b, "session", None);
+}
+
+/// `PARTITION` stands for a broken network, in which both sides stay available. But a flush at A
+/// would miss B's new key, which would come back when the network heals.
+#[test]
+fn both_sides_of_a_partition_are_ready_but_refuse_a_flush() {
+    let [a, b] = start_in_memory(&[FAULT_INJECTION]);
+    replicate(&a, "SET k v", &b);
+
+    b.set_partitioned(true);
+    wait_for_peer_state(&a, b.port, "refused: partitioned");
+
+    for node in [&a, &b] {
+        wait_until_ready(node);
+    }
+    assert_like(query(&a, "FLUSHALL"), format!("CLUSTERDOWN …{}…", b.address()));
+    assert_eq!(query(&a, "GET k"), "v");
 }

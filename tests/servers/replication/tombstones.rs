@@ -19,8 +19,9 @@ use kvstore::node::ConnectionState;
 use super::fake_peer::{FAKE_PEER_ID, encode_record, send_record};
 use crate::common::{
     MIB, Node, Server, assert_has, assert_ok, assert_within, encode_pipeline, free_port, get,
-    open_node, put_all, query, replicate, replication_number, start_in_memory, start_linked,
-    test_cases, wait_for_field, wait_for_text, wait_until, wait_until_linked, wait_until_ready,
+    open_node, put_all, query, replicate, replication_field, replication_number, start_in_memory,
+    start_linked, test_cases, wait_for_field, wait_for_text, wait_until, wait_until_linked,
+    wait_until_ready,
 };
 
 /// The size of a record that [`put_numbered_keys`] writes: seven digits, and a value of one byte.
@@ -201,10 +202,16 @@ fn flushall_works_while_tombstones_fill_the_memory_in_ci() {
     replicate(&a, "SET name Dylan", &b);
     wait_until_ready(&a);
 
+    let id_of_b = replication_field(&b, "node_id");
     b.kill();
     let keys: String = (0..100).map(|number| format!(" key{number}")).collect();
     assert_eq!(query(&a, &format!("DEL{keys}")), "0");
-    wait_for_text("tombstones of deleted keys", || query(&a, "SET name Dylan"));
+    let refusal = wait_for_text("tombstones of deleted keys", || query(&a, "SET name Dylan"));
+
+    // The refusal and the log lead to the same command.
+    let command = format!("PEER FORGET {id_of_b}");
+    assert!(refusal.contains(&command), "{refusal}");
+    a.wait_for_log(&command);
 
     assert_ok(&a, "FLUSHALL");
     assert_eq!(query(&a, "DBSIZE"), "0");
