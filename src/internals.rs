@@ -25,7 +25,7 @@ pub mod base {
 }
 
 pub mod client {
-    pub use crate::client::failure::{cannot_connect, is_cannot_connect, with_command_line_advice};
+    pub use crate::client::failure::with_command_line_advice;
 }
 
 pub mod command {

@@ -40,6 +40,17 @@ fn every_tool_accepts_every_way_to_name_a_server() {
 }
 
 #[test]
+fn a_command_and_a_number_are_no_host_and_port() {
+    let server = Server::start(&[]);
+    let port = server.port.to_string();
+
+    for (command, output) in [("PUT 1 x", "OK\n"), ("GET 1", "x\n"), ("--raw GET 1", "x")] {
+        let mut client = kvstore(format!("client {command}"));
+        run(client.env("KVSTORE_PORT", &port), "").expect(0, output, "");
+    }
+}
+
+#[test]
 fn a_command_in_one_argument_gets_advice_about_the_quotes() {
     let server = Server::start(&[]);
     let port = server.port;

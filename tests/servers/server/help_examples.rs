@@ -20,14 +20,13 @@ fn the_examples_of_client_read_and_write_the_server_that_they_name() {
     const PHOTO: &[u8] = b"\xff\xd8 \0 \"binary\"\r\n";
 
     let mut examples = Examples::of("client", Node::memory().start());
-    assert_ok(&examples.default_node, "MSET name Dylan 5 five");
+    assert_ok(&examples.default_node, "SET name Dylan");
     assert_ok(&examples.other_server, "SET name Ann");
 
     examples.leave_out("Type commands at a prompt"); // It needs a terminal.
     assert_eq!(examples.run("Run one command, and print its result"), "Dylan\n");
     assert_eq!(examples.run("The same on another server"), "Ann\n");
     assert_eq!(examples.run("The same, as with redis-cli"), "Ann\n");
-    assert_eq!(examples.run("Without -p, GET 5 would mean host GET"), "five\n");
 
     examples.write_file("photo.jpg", PHOTO);
     examples.run("Store a file");
