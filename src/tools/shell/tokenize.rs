@@ -51,7 +51,8 @@ pub(super) const MULTILINE_ADVICE: &str = "To store a value of several lines, pu
 const BELL: u8 = 0x07;
 const BACKSPACE: u8 = 0x08;
 
-/// Splits a line into arguments. There is always at least one, which is empty for a blank line.
+/// Splits a line into arguments. There is always at least one, which is empty for a blank line. An
+/// argument is borrowed from the line exactly if it has no quotes around it.
 ///
 /// `PUT` is special: unless its value is quoted, the value is the whole rest of the line. So
 /// `PUT greeting hello world` needs no quotes.
@@ -86,6 +87,16 @@ pub(super) fn find_open_quote(line: &[u8]) -> Option<usize> {
 
     let up_to_quote = &line[..line.len() - bytes_after];
     Some(String::from_utf8_lossy(up_to_quote).chars().count())
+}
+
+/// Returns whether an argument of the command in `line` is only `#`, without quotes. The author has
+/// then meant the rest of the line as a comment. In the value of a `PUT`, a `#` is ordinary text.
+pub(super) fn has_trailing_comment(line: &[u8]) -> bool {
+    let Ok(mut args) = split_args(line) else { return false };
+    if args[0].eq_ignore_ascii_case(b"PUT") {
+        args.truncate(2);
+    }
+    args[1..].iter().any(|arg| matches!(arg, Cow::Borrowed(b"#")))
 }
 
 /// Removes the argument at the start of `rest`, and returns it. Leaves the separator after it.
@@ -273,6 +284,16 @@ mod tests {
             ("GET it's", None),
         ] {
             assert_eq!(find_open_quote(line.as_bytes()), column, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_bare_number_sign_begins_a_comment() {
+        for line in ["DEL a # b", "DEL a\t#", "DEL # a", "SET k #", "PUT # v", "DEL 'a' # it's b"] {
+            assert!(has_trailing_comment(line.as_bytes()), "{line}");
+        }
+        for line in ["DEL #1 a# ##", "DEL '#' \"#\"", "SET k 'a # b'", "PUT k #", "put k a # b"] {
+            assert!(!has_trailing_comment(line.as_bytes()), "{line}");
         }
     }
 
