@@ -9,6 +9,7 @@
 pub mod base {
     pub use crate::base::clock::{ClusterClock, TimeSource, cluster_time_ms};
     pub use crate::base::dates::log_time;
+    pub use crate::base::invisible::escape_control_chars;
     pub use crate::base::limits::escape_text;
     pub use crate::base::log_queue::LogQueue;
     pub use crate::base::platform::{
@@ -25,7 +26,7 @@ pub mod base {
 }
 
 pub mod client {
-    pub use crate::client::failure::with_command_line_advice;
+    pub use crate::client::failure::advise_for_command_line;
 }
 
 pub mod command {

@@ -14,8 +14,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::base::error::Result;
+use crate::base::invisible::escape_control_chars;
 use crate::base::platform::TERMINAL_LINE_BYTES_MAX;
-use crate::client::failure::escape_control_chars;
 
 /// The first pause is short, so that a busy pipe stays fast. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_micros(100);

@@ -4,7 +4,7 @@
 //! cluster of one has no table at all. The shell gets the answer from `INFO` instead.
 
 use super::request_and_show_notice;
-use crate::client::failure::escape_control_chars;
+use crate::base::invisible::escape_control_chars;
 use crate::client::{Client, Response};
 use crate::tools::common::server_info::info_field;
 
