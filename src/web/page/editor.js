@@ -10,6 +10,9 @@
 /** A longer value is offered as a download instead of being shown. */
 const EDITABLE_BYTES_MAX = 1024 * 1024;
 
+/** Whether the selected node could serve its clients when the page was last drawn. */
+let wasNodeAvailable = true;
+
 /** Loads the value of the current key at the user's request. */
 function getValue() {
   const target = currentTarget();
@@ -43,6 +46,21 @@ async function loadValue(target) {
   refreshInspector();
 }
 
+/** Replaces the errors that the selected node gave while it was unreachable or not ready. */
+function retryIfNodeHasRecovered() {
+  const isNodeAvailable = isAvailable(selectedNode());
+  const hasRecovered = isNodeAvailable && !wasNodeAvailable;
+  wasNodeAvailable = isNodeAvailable;
+  if (!hasRecovered) {
+    return;
+  }
+
+  dropAdviceFromFailures();
+  if (readOnlyReason === READ_FAILED_REASON) {
+    loadValue(currentTarget());
+  }
+}
+
 /** Stores the form as the value of the current key. */
 function storeValue() {
   const target = currentTarget();
@@ -67,7 +85,7 @@ function storeValue() {
 
 /**
  * Stores what the form held at the click that made `claim`, and returns the new revision. It asks first if
- * the key no longer has the revision `known`.
+ * the key no longer has the revision `known`, or if another node has a newer value.
  */
 async function storeClaim(target, claim, known) {
   checkTarget(target);
@@ -85,7 +103,15 @@ async function storeClaim(target, claim, known) {
   }
 
   // The key has changed, or the node cannot check that.
-  let expected = await readBeforeOverwrite(target, known, deadline);
+  let expected;
+  const newerHolder = await findNewerHolder(target);
+  if (newerHolder === undefined) {
+    expected = await readBeforeOverwrite(target, known, deadline);
+  } else {
+    // Whatever value the target has would lose against that one, so it needs no second question.
+    askAboutNewerValue(target, newerHolder, "Overwrite it?");
+    expected = ANY_REVISION;
+  }
 
   // The deadline may have passed while a question was open. That takes one more question, during which the
   // key may change again.

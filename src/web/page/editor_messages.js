@@ -13,9 +13,10 @@ const FAILURE_SHOWN_MIN_MS = 10_000;
 /** A longer key is shortened in a message, in a question and on a button. */
 const QUOTED_KEY_CHARS_MAX = 80;
 
-let editorStatus = { text: "", severity: "" };
+/** If the status has the `deadline` of a value, its line ends with a countdown. */
+let editorStatus = { text: "", severity: "", deadline: null };
 
-/** Each report is `{ kind, key, text, severity, shownUntil }`. */
+/** Each report is `{ kind, key, text, severity, shownUntil }`. A failure adds `outcome` and `status`. */
 const writeReports = new Set();
 
 /** Long keys often differ only at the end, so this leaves out the middle. */
@@ -29,8 +30,8 @@ function quoteKey({ label }) {
   return `“${chars.slice(0, half).join("")}…${chars.slice(-half).join("")}”`;
 }
 
-function showStatus(text, severity = "") {
-  editorStatus = { text, severity };
+function showStatus(text, severity = "", deadline = null) {
+  editorStatus = { text, severity, deadline };
   renderEditorMessages();
 }
 
@@ -65,6 +66,8 @@ function reportFailure(report, error) {
   }
 
   report.text = text;
+  report.outcome = outcome;
+  report.status = error.status;
   report.severity = "bad";
   report.shownUntil = performance.now() + FAILURE_SHOWN_MIN_MS;
   renderEditorMessages();
@@ -91,6 +94,15 @@ function reportSuccess(report, message) {
     report.shownUntil = 0;
   }
   renderEditorMessages();
+}
+
+/** A node that refuses a write says how to make it ready. That advice can do harm once the node is ready. */
+function dropAdviceFromFailures() {
+  for (const report of writeReports) {
+    if (report.severity === "bad" && report.status === UNAVAILABLE) {
+      report.text = `${report.outcome}: the node was not ready at that time`;
+    }
+  }
 }
 
 function dismissFailures(matches) {
@@ -123,6 +135,21 @@ function renderEditorMessages() {
 
   syncChildren(byId("editor-message"), [...linesByText.values()], {
     keyOf: line => line.text,
-    create: (parent, line) => appendElement(parent, "p", { class: line.severity }, line.text),
+    create: createMessageLine,
+    update: (element, line) => setText(element.lastChild, describeCountdown(line.deadline ?? null)),
   });
+}
+
+/** The countdown has `aria-live="off"`, so a screen reader does not announce it every second. */
+function createMessageLine(parent, { text, severity }) {
+  const element = appendElement(parent, "p", { class: severity }, text);
+  appendElement(element, "span", { "aria-live": "off" });
+  return element;
+}
+
+function describeCountdown(deadline) {
+  if (deadline === null) {
+    return "";
+  }
+  return hasPassed(deadline) ? ", expired" : `, expires in ${formatNumber(secondsUntil(deadline))} s`;
 }

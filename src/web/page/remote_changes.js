@@ -5,8 +5,10 @@
 //
 // - The inspector's polls reveal the change within a second, and the editor reloads the value or warns.
 // - A second is long enough to press Put, so the write itself is conditional on the revision in the form.
-//   A node that cannot check conditions is read just before the write. That leaves a gap of one round trip,
-//   and misses a write that has not reached this node yet.
+//   A node that cannot check conditions is read just before the write, which leaves a gap of one round trip.
+//
+// In eventual mode, "blue" may be on the other side of a cut link. The user's write is later, so it would
+// replace "blue" once the link is healed. So the page reads the other nodes too, as far as it can reach them.
 
 // @ts-check
 
@@ -17,8 +19,14 @@ const REMOTE_CHANGE_WARNING = "The key has changed since you read it.";
 
 const EXPIRY_NOTICE = "The value has expired.";
 
-/** The revision that was last loaded or stored: null if the key had no value, `undefined` if not read. */
+/**
+ * The revision that was last loaded or stored: null if the key had no value, `undefined` if not read. It has
+ * `isUnseen` set if it came by a reload, which may have happened an instant before the user's click.
+ */
 let loadedRevision;
+
+/** The last `loadedRevision` and its key, as `{ key, revision }`, or null. It outlasts a change of key. */
+let lastLoaded = null;
 
 /** When `loadedRevision` was set, by `performance.now()`. */
 let loadedAt = 0;
@@ -26,6 +34,9 @@ let loadedAt = 0;
 function setLoadedRevision(revision) {
   loadedRevision = revision;
   loadedAt = performance.now();
+  if (revision !== undefined) {
+    lastLoaded = { key: currentTarget().key, revision };
+  }
 }
 
 /** Whether a record has a value that has not expired, as far as the browser's clock can tell. */
@@ -105,6 +116,40 @@ function askAboutChange(key, known, question) {
   }
 }
 
+/** Returns the node with the key's newest version, if that is a value which the target lacks. */
+async function findNewerHolder({ key, node }) {
+  if (isRaftMode()) {
+    return undefined;
+  }
+
+  const others = reachableNodes().filter(other => other !== node);
+  const records = await Promise.all(others.map(other => fetchRecord({ key, node: other })));
+  const newest = records.toSorted((a, b) => compareStrings(versionOf(a), versionOf(b))).at(-1);
+  if (!isLiveRecord(newest)) {
+    return undefined;
+  }
+
+  // The target is read last, so that a write which is spreading from it is not taken for one that it lacks.
+  let own;
+  try {
+    own = await fetchJson(node, `/records/${key.encoded}`);
+  } catch {
+    // The caller's own read reports this.
+    return undefined;
+  }
+
+  const isEqual = own?.value_hex === newest.value_hex && own.end_ms === newest.end_ms && !isCutShort(newest);
+  return versionOf(newest) > versionOf(own) && !isEqual ? others[records.indexOf(newest)] : undefined;
+}
+
+/** Throws unless the user says yes to `question`. `holder` is from `findNewerHolder`. */
+function askAboutNewerValue({ key, node }, holder, question) {
+  const problem = `has a newer value on ${nameOf(holder)}`;
+  if (!confirm(`${quoteKey(key)} ${problem}, which has not reached ${nameOf(node)}. ${question}`)) {
+    throw new Error(`the key ${problem}`);
+  }
+}
+
 /** Throws `readError` unless the user accepts the `risk`, which ends in a question. */
 function askAfterFailedRead(key, readError, risk) {
   if (!confirm(`${quoteKey(key)} could not be read (${readError.message}), so ${risk}`)) {
@@ -114,7 +159,7 @@ function askAfterFailedRead(key, readError, risk) {
 
 /** Reloads a key that has changed or expired, or warns if that would discard unsaved text. */
 function reloadIfChanged() {
-  if (!isEditable() || loadedRevision === undefined || !hasRemoteChange()) {
+  if (loadedRevision === undefined || !hasRemoteChange()) {
     return;
   }
 
@@ -134,11 +179,7 @@ async function reloadInBackground(target) {
   try {
     const value = await readKey(target, EDITABLE_BYTES_MAX);
     if (ownsForm(claim) && !isDirty()) {
-      const isExpiry = value === null && hasExpired(loadedRevision);
-      showLoadedValue(startLoading(), target, value);
-      if (isExpiry) {
-        showStatus(EXPIRY_NOTICE, "bad");
-      }
+      showReloadedValue(target, value);
     }
   } catch (error) {
     // The next poll leads to another attempt.
@@ -147,4 +188,24 @@ async function reloadInBackground(target) {
     }
   }
   claim.isReloading = false;
+}
+
+/** Shows a result of `readKey` that the user has not asked for, and says so if it replaces another. */
+function showReloadedValue(target, value) {
+  const previous = loadedRevision;
+  showLoadedValue(startLoading(), target, value);
+
+  const hasChanged = previous !== undefined && value?.version !== previous?.version;
+  if (!hasChanged && !previous?.isUnseen) {
+    return;
+  }
+  if (value === null && hasExpired(previous)) {
+    showStatus(EXPIRY_NOTICE, "bad");
+    return;
+  }
+
+  if (value !== null) {
+    loadedRevision.isUnseen = true;
+  }
+  showStatus(`The key has changed, and was read again: ${editorStatus.text}`, "warn", editorStatus.deadline);
 }

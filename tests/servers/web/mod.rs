@@ -25,6 +25,7 @@
 //! - The words around the table claim only what the page has read: `page_claims.rs`.
 //! - The page suits every screen and reader, and its buttons stay in place: `page_layout.rs`.
 //! - The page shows the state of every node and link: `page_status.rs`.
+//! - An alert hides no control, and no error outlasts its cause: `page_alerts.rs`.
 //! - Each step of the page's experiments has the effect that it announces: `page_experiments.rs`.
 //! - A user who strays from an experiment's steps is told how to go on: `page_detours.rs`.
 //! - An open page sends few and small requests, however large the data is: `page_costs.rs`.
@@ -45,6 +46,7 @@ mod keep_alive;
 mod keys;
 mod long_polls;
 mod page;
+mod page_alerts;
 mod page_claims;
 mod page_costs;
 mod page_detours;

@@ -3,7 +3,7 @@
 
 use super::editor_page::EditorPage;
 use crate::common::browser::Browser;
-use crate::common::{RaftCluster, Server, assert_has, assert_like, start_in_memory};
+use crate::common::{RaftCluster, Server, assert_has, assert_like, start_in_memory, wait_for_text};
 
 #[test]
 #[ignore = "drives a browser"]
@@ -18,6 +18,9 @@ fn a_single_node_loses_no_write_of_another_client() {
     check_that_a_resent_delete_keeps_its_copy(&mut page);
     check_that_a_delete_without_a_copy_spares_a_newer_value(&mut page);
     check_that_an_expiry_is_not_called_a_delete(&mut page);
+    check_that_a_typo_in_the_key_does_not_detach_the_form(&mut page);
+    check_that_a_binary_value_follows_the_key(&mut page);
+    check_that_the_time_to_live_counts_down(&mut page);
 }
 
 /// The requests go through the proxy of the page's node, to a follower.
@@ -52,12 +55,52 @@ fn eventual_mode_reads_again_before_it_overwrites() {
     page.enter("value", "old");
 }
 
+/// The page's write would be the later one, and so would win once the link is healed.
+#[test]
+#[ignore = "drives a browser"]
+fn no_button_silently_destroys_a_newer_value_behind_a_cut_link() {
+    let Some(mut page) = EditorPage::start() else { return };
+    page.reset();
+    page.remote.set("k", "theirs");
+    let holder = page.browser.eval("nameOf(nodes.find(node => node !== localNode))");
+    let problem = format!("“k” has a newer value on {}", holder.as_str().unwrap());
+
+    for button in ["put", "delete"] {
+        page.press(button);
+        assert_has(page.take_questions(), &problem);
+        page.local.expect_value("k", "old");
+    }
+
+    // Undo brings back the value that the cluster would have kept.
+    page.agree_to("Delete it anyway?");
+    page.press("delete");
+    page.press("undo");
+    page.local.expect_value("k", "theirs");
+    page.take_questions();
+
+    // The other node's value is the older one now.
+    page.press("delete");
+    assert_eq!(page.take_questions(), "");
+
+    page.remote.set("k", "newest");
+    page.press("undo");
+    assert_has(page.messages(), "Could not restore “k”: the key has a newer value on");
+    page.local.check("GET k -> nil");
+
+    page.agree_to("Overwrite it?");
+    page.enter("value", "mine");
+    page.press("put");
+    assert_like(page.take_questions(), format!("{problem}…Overwrite it?"));
+    page.local.expect_value("k", "mine");
+}
+
 fn check_every_mode(page: &mut EditorPage) {
     check_that_a_write_just_before_the_click_is_asked_about(page);
     check_that_a_write_during_a_question_is_asked_about(page);
     check_that_undo_spares_a_write_during_its_question(page);
     check_that_the_users_own_writes_are_not_asked_about(page);
     check_that_an_empty_form_follows_the_key(page);
+    check_that_delete_asks_once_after_a_reload(page);
     check_that_edits_keep_the_exact_deadline(page);
 }
 
@@ -162,13 +205,77 @@ fn check_that_an_empty_form_follows_the_key(page: &mut EditorPage) {
     assert_eq!(page.messages(), "Deleted.");
     page.remote.set("k", "back");
     page.browser.wait_for_value("back");
-    assert_eq!(page.messages(), "4 bytes");
+    assert_like(page.messages(), "The key has changed…4 bytes");
 
     page.enter("name", "late");
     page.press("get");
     assert_has(page.messages(), "no such key");
     page.remote.set("late", "here");
     page.browser.wait_for_value("here");
+}
+
+/// The form may have been reloaded an instant before the click.
+fn check_that_delete_asks_once_after_a_reload(page: &mut EditorPage) {
+    show_old_value(page);
+    page.remote.set("k", "theirs");
+    page.browser.wait_for_value("theirs");
+    assert_has(page.messages(), "The key has changed");
+
+    assert_delete_asks(page);
+    page.remote.expect_value("k", "theirs");
+
+    page.press("delete");
+    assert_eq!(page.take_questions(), "");
+    page.remote.check("GET k -> nil");
+}
+
+fn check_that_a_typo_in_the_key_does_not_detach_the_form(page: &mut EditorPage) {
+    show_old_value(page);
+    page.enter("ttl", "1000");
+    page.press("put");
+    let deadline = page.remote.query("PEXPIRETIME k");
+
+    // The edit keeps the expiry, and replaces a value that the user has seen.
+    page.enter("value", "mine");
+    page.enter("name", "kx");
+    page.enter("name", "k");
+    page.press("put");
+    assert_eq!(page.take_questions(), "");
+    assert_eq!(page.remote.query("PEXPIRETIME k"), deadline);
+
+    page.enter("name", "kx");
+    page.remote.set("k", "theirs");
+    page.enter("name", "k");
+    page.browser.wait_for_value("theirs");
+    assert_delete_asks(page);
+}
+
+fn check_that_a_binary_value_follows_the_key(page: &mut EditorPage) {
+    page.remote.set("k", b"\xff\x01");
+    page.open();
+    page.load("k");
+
+    page.remote.set("k", b"\xff\x02");
+
+    wait_for_text("not text: ff 02", || page.messages());
+    assert_delete_asks(page);
+}
+
+fn check_that_the_time_to_live_counts_down(page: &mut EditorPage) {
+    page.remote.check("SET k old EX 900 -> +OK");
+    page.open();
+    page.load("k");
+
+    page.browser.run("advanceClock(450); render()");
+
+    // The test itself takes a few seconds.
+    assert_like(page.messages(), "3 bytes, expires in 4… s");
+}
+
+#[track_caller]
+fn assert_delete_asks(page: &EditorPage) {
+    page.press("delete");
+    assert_eq!(page.take_questions(), "“k” has changed since you read it. Delete it anyway?");
 }
 
 fn check_that_edits_keep_the_exact_deadline(page: &mut EditorPage) {
