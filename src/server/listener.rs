@@ -105,7 +105,10 @@ fn bind_error(address: SocketAddr, error: io::Error) -> Error {
     let message = match error.kind() {
         ErrorKind::AddrInUse => {
             let port = address.port();
-            format!("port {port} is in use; choose another, or stop the program that uses it")
+            format!(
+                "port {port} is in use; choose another, or stop the program that uses it (if you \
+                 suspended that with Ctrl-Z, type fg and then press Ctrl-C)"
+            )
         }
         ErrorKind::PermissionDenied => {
             format!(
