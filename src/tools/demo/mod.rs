@@ -38,6 +38,7 @@ mod server;
 mod watcher;
 mod workload;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -69,6 +70,8 @@ pub(super) struct Demo {
     watcher: Watcher,
     faults: Mutex<Faults>,
     workload: Workload,
+    /// The numbers of the labs that have given a verdict. Kept here, they outlast a browser's tab.
+    solved_labs: Mutex<BTreeSet<u8>>,
     last_page_request: Mutex<Option<Instant>>,
     last_replay_request: Mutex<Option<Instant>>,
 }
@@ -87,6 +90,7 @@ impl Demo {
             watcher: Watcher::new(processes.ports()),
             faults: Mutex::default(),
             workload: Workload::new(&configuration, id),
+            solved_labs: Mutex::default(),
             last_page_request: Mutex::default(),
             last_replay_request: Mutex::default(),
             configuration,

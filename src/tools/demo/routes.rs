@@ -9,6 +9,7 @@
 //! | `POST /links/<port>/<port>/cut`, `/heal` | acts on the link between two nodes |
 //! | `POST /clients/pause`, `/resume` | stops or continues the load |
 //! | `POST /clients/write/<port>` | sends one write to a node, and records its path |
+//! | `POST /labs/<number>/solved` | records that a lab has given its verdict |
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -127,6 +128,12 @@ impl Demo {
                 self.send_one_write(self.parse_port(port)?)?;
                 Ok(HttpResponse::empty("204", ""))
             }
+            ["labs", number, "solved"] => {
+                check_action_request(request)?;
+                let number = number.parse().map_err(|_| not_found_error("no such lab"))?;
+                lock(&self.solved_labs).insert(number);
+                Ok(HttpResponse::empty("204", ""))
+            }
             _ => Err(not_found_error("no such page; this is the demo, and its page is at /")),
         }
     }
@@ -146,6 +153,7 @@ impl Demo {
             ("nodes", json::array(nodes)),
             ("cuts", faults.cuts_json()),
             ("counter", self.workload.to_json(query.lab_start)),
+            ("solved_labs", json::array(lock(&self.solved_labs).iter().map(u8::to_string))),
             ("events", self.watcher.events_json(query.after)),
         ])
     }

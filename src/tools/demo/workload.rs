@@ -69,7 +69,7 @@ enum AttemptOutcome {
 
 /// The state of the clients.
 pub(super) struct Workload {
-    counter_key: &'static str,
+    pub(super) counter_key: &'static str,
     run: RunId,
     /// Whether the load is stopped. The audits continue.
     pub(super) is_paused: AtomicBool,

@@ -1,6 +1,8 @@
 //! At a terminal, the server and the client say what to do next. These tests follow that advice. A
 //! program that reads a pipe gets none that only a person could follow.
 
+use std::fs;
+use std::net::TcpStream;
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -65,6 +67,34 @@ fn text_that_is_typed_at_a_local_cluster_gets_a_hint_and_counts_as_enter() {
         cluster.wait_for(NOT_RUN);
         cluster.wait_for("stop the cluster with Ctrl-C\n");
     }
+}
+
+/// Ctrl-C signals the whole process group, unlike the `kill` with which other tests stop the demo.
+#[test]
+fn ctrl_c_stops_the_demo_after_enter_has_restarted_a_node_and_deletes_its_data() {
+    const CTRL_C: &str = "\x03";
+
+    let first_port = free_ports(3);
+    let temp_dir = TempDir::new().unwrap();
+    let mut demo = Terminal::start(&format!(
+        "exec env TMPDIR={} {} server {first_port} --demo --eventual",
+        shell_quote(temp_dir.path().display()),
+        shell_quote(binary().display())
+    ));
+    demo.wait_for("Open http://localhost:");
+
+    run_client(first_port, "SHUTDOWN").success();
+    demo.wait_for("To restart it, press Enter");
+    demo.type_line("");
+    wait_until("the node is back", || run_client(first_port, "PING").stdout == "PONG\n");
+
+    demo.type_keys(CTRL_C);
+    demo.finish();
+
+    for port in first_port..first_port + 3 {
+        assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "{port} is still open");
+    }
+    assert_eq!(fs::read_dir(&temp_dir).unwrap().count(), 0);
 }
 
 /// At a terminal, Ctrl-D ends only one read, and not the input.

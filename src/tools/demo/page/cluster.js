@@ -1,8 +1,8 @@
 // The page's model of the cluster, and its requests to the supervisor.
 //
-// A node is `{ port, address, process, pid, report, raft }`. `process` is what the supervisor knows:
-// "starting", "running", "paused", "killed" or "stopped". `report` and `raft` are what the node itself
-// said last, so they are out of date unless it is running.
+// A node is `{ port, address, process, pid, report, raft, record }`. `process` is what the supervisor knows:
+// "starting", "running", "paused", "killed" or "stopped". `report`, `raft` and the counter's `record` are
+// what the node itself said last, so they are out of date unless it is running.
 
 const POLL_TIMEOUT_MS = 6000;
 

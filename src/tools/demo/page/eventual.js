@@ -61,7 +61,7 @@ function explainDivergence() {
 function describeOutlook(running) {
   const cut = cluster.cuts.find(ends => ends.every(port => running.includes(port)));
   if (cut === undefined) {
-    return "A node that returns gets what it has missed.";
+    return describeReturn(running);
   }
 
   const relay = running.find(port => cut.every(end => port !== end && canTalk(port, end)));
@@ -70,6 +70,25 @@ function describeOutlook(running) {
   }
   return `The writes of ${formatList(cut)} reach each other only late, by way of ${relay}. Whenever a `
     + "client adds 1 to a copy that is out of date, increments are lost.";
+}
+
+/** Says what awaits the nodes that are down or paused, when no link between the `running` ports is cut. */
+function describeReturn(running) {
+  const { copies, still_to_lose: stillToLose } = cluster.counter;
+
+  // The copies have forked, or will with the next write if a stopped node has the most complete one.
+  const runningCopies = copies.filter(copy => running.includes(copy.port));
+  const includedMax = Math.max(...runningCopies.map(copy => copy.included));
+  if (stillToLose > 0 || copies.some(copy => copy.included > includedMax)) {
+    return "The clients add to a copy that lacks some acknowledged increments. The last write wins, so a "
+      + "node that returns with those increments loses them.";
+  }
+
+  if (cluster.cuts.length > 0) {
+    return "A node that returns behind a cut link gets the others' writes late, or not at all. Whenever a "
+      + "client adds 1 to its old copy, increments are lost.";
+  }
+  return "A node that returns gets what it has missed.";
 }
 
 /**

@@ -23,9 +23,6 @@ let labRun = null;
 
 let isSummaryOpen = false;
 
-/** The labs that have given a verdict in this tab. See url.js for how they survive a reload. */
-const answeredLabs = new Set();
-
 /** When the introduction, the lab or the summary was opened. Earlier faults are not part of it. */
 let openedAtUs = null;
 
@@ -106,6 +103,16 @@ function openLab(lab) {
   setUpCluster(repairAndResume);
 }
 
+/** Opens the first lab that is not solved, or else the summary. */
+function openNextLesson() {
+  const lab = findUnsolvedLab();
+  if (lab === undefined) {
+    openSummary();
+  } else {
+    openLab(lab);
+  }
+}
+
 function createLabRun(lab) {
   return { lab, firstAttempt: nextAttemptId(), guess: null, port: null, trial: null, verdict: null };
 }
@@ -113,12 +120,19 @@ function createLabRun(lab) {
 /** Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. */
 function startGuide() {
   resetGuide();
-  restoreAnsweredLabs();
-  if (hasFaults() || openPlaceInUrl()) {
+  if (hasFaults()) {
+    resumeLabRun();
     return;
   }
 
-  if (!isRaftMode()) {
+  // A reload on a verdict must not ask the lab's question again.
+  if (!solvedLabs.has(findLabInUrl()) && openPlaceInUrl()) {
+    return;
+  }
+
+  if (solvedLabs.size > 0) {
+    openNextLesson();
+  } else if (!isRaftMode()) {
     labRun = createLabRun(availableLabs()[0]);
   } else if (cluster.counter.is_paused) {
     introduction = createIntroduction();
@@ -186,15 +200,17 @@ function updateLabRun(injections) {
     return;
   }
 
-  labRun.trial ??= { port: labRun.port, firstAttempt: nextAttemptId() };
+  if (labRun.trial === null) {
+    labRun.trial = { port: labRun.port, firstAttempt: nextAttemptId() };
+    replacePlace();
+  }
   labRun.trial.injections = injections;
   lab.observe?.(labRun.trial);
 
   const result = labRun.verdict === null ? lab.findAnswer(labRun.trial) : undefined;
   if (result !== undefined) {
     labRun.verdict = { ...result, atUs: cluster.now_us };
-    answeredLabs.add(lab);
-    saveAnsweredLabs();
+    markSolved(lab);
   }
 }
 
@@ -232,8 +248,19 @@ function renderGuide() {
   byId("guide-back").setAttribute("aria-disabled", introduction?.stepIndex === 0);
 
   byId("skip-introduction").hidden = introduction === null || view.offersReplay === true;
+  renderGuideTabs();
+}
+
+function renderGuideTabs() {
   byId("introduction").setAttribute("aria-pressed", introduction !== null);
+
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
+  for (const lab of solvedLabs) {
+    setText(byId(lab.id), `✓\u00a0${lab.name}`);
+  }
+
+  byId("open-summary").hidden = solvedLabs.size === 0;
+  byId("open-summary").setAttribute("aria-pressed", isSummaryOpen);
 }
 
 /** The duration's element has `aria-live="off"`, so a screen reader does not announce it every second. */
@@ -278,7 +305,7 @@ function chooseView() {
     return introductionView(leader);
   }
   if (isSummaryOpen) {
-    return summaryView(answeredLabs);
+    return summaryView();
   }
   if (labRun === null) {
     return explanationView();
@@ -312,7 +339,7 @@ function introductionView(leader) {
     return { ...view, button: "Send one write", action: () => sendOneWrite(leader.port) };
   }
   if (stepIndex === INTRODUCTION.length - 1) {
-    return { ...view, button: "Start the clients", action: () => openLab(availableLabs()[0]) };
+    return { ...view, button: "Start the clients", action: openNextLesson };
   }
   return { ...view, button: "Next", action: () => turnToStep(stepIndex + 1) };
 }
@@ -404,8 +431,8 @@ function chooseExplanationLabel() {
     return "Your own experiment";
   }
 
-  const { lab, trial, verdict } = labRun;
-  const hasEndedEarly = trial !== null && verdict === null && !hasFaults() && !isRecoveringFromLab();
+  const { lab, trial } = labRun;
+  const hasEndedEarly = trial !== null && !solvedLabs.has(lab) && !hasFaults() && !isRecoveringFromLab();
   return hasEndedEarly ? `${lab.name}: repaired before it showed the answer` : lab.name;
 }
 
@@ -419,12 +446,8 @@ function chooseNextAction() {
     return { offersReplay, button: describeRepair(), action: isLabWaiting() ? null : repairEverything };
   }
 
-  const labs = availableLabs();
-  if (labRun === null && answeredLabs.has(labs.at(-1))) {
-    return { offersReplay, button: "Back to the summary", action: openSummary };
-  }
   if (labRun === null) {
-    return { offersReplay, button: "Start the labs", action: () => openLab(labs[0]) };
+    return { offersReplay, button: describeNextLesson(), action: openNextLesson };
   }
 
   // The lab has not begun, because its question has to name a leader.
@@ -433,17 +456,22 @@ function chooseNextAction() {
   }
 
   const { lab, verdict } = labRun;
-  const nextLab = labs[labs.indexOf(lab) + 1];
   if (verdict === null && isRecoveringFromLab()) {
     return { offersReplay, button: "Waiting for the answer", action: null };
   }
-  if (verdict === null) {
+  if (!solvedLabs.has(lab)) {
     return { offersReplay, button: "Repeat this lab", action: () => openLab(lab) };
   }
-  if (nextLab === undefined) {
-    return { offersReplay, button: "See the summary", action: openSummary };
+  return { offersReplay, button: describeNextLesson(), action: openNextLesson };
+}
+
+/** Returns the label of the button that calls `openNextLesson`. */
+function describeNextLesson() {
+  if (solvedLabs.size === 0) {
+    return "Start the labs";
   }
-  return { offersReplay, button: `Next: ${nextLab.name.toLowerCase()}`, action: () => openLab(nextLab) };
+  const lab = findUnsolvedLab();
+  return lab === undefined ? "See the summary" : `Next: ${lab.name.toLowerCase()}`;
 }
 
 /** Whether a repair would come too early for the lab to show its answer. */
@@ -466,6 +494,7 @@ function isRecoveringFromLab() {
 
 function initGuide() {
   byId("introduction").onclick = () => openIntroduction(0);
+  byId("open-summary").onclick = openSummary;
   byId("guide-back").onclick = goBackInIntroduction;
   byId("skip-introduction").onclick = openFreePlay;
   document.addEventListener("keydown", handleIntroductionKey);

@@ -88,8 +88,29 @@ const LABS = [
   },
 ];
 
+/** The labs that have given a verdict. The supervisor keeps their numbers for as long as the demo runs. */
+const solvedLabs = new Set();
+
 function availableLabs() {
   return LABS.filter(lab => isRaftMode() || !lab.needsRaft);
+}
+
+function findUnsolvedLab() {
+  return availableLabs().find(lab => !solvedLabs.has(lab));
+}
+
+/** Adds the labs that were solved before a reload, or in another tab. */
+function updateSolvedLabs() {
+  for (const lab of LABS.filter((_lab, index) => cluster.solved_labs.includes(index + 1))) {
+    solvedLabs.add(lab);
+  }
+}
+
+function markSolved(lab) {
+  solvedLabs.add(lab);
+
+  // If the supervisor does not respond, the next poll says so.
+  sendRequest(`/labs/${LABS.indexOf(lab) + 1}/solved`, "POST").catch(() => null);
 }
 
 /** Returns the port of the node that a lab strikes. `leader` is `undefined` in eventual mode. */

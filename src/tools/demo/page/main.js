@@ -35,6 +35,7 @@ const DISCONNECTED_MESSAGE = "The demo is not responding. If you have stopped it
 /** Brings the page's own state up to date with the last poll. */
 function update() {
   updateLastElection();
+  updateSolvedLabs();
   updateGuide();
   replayRequestedWrite();
   updateReplay();

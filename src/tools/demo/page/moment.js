@@ -75,7 +75,7 @@ function findPastCount(port, { entry, steps }, progress) {
   }
 
   const earlier = clusterBeforeEvent.get(replay.subject.write)?.nodes.find(node => node.port === port);
-  return earlier?.raft ? findCommittedCount(earlier.raft) : undefined;
+  return earlier && findStoredCount(earlier);
 }
 
 /** Returns how far the write's entry has got on a node, or `undefined` if it has not arrived. */

@@ -150,24 +150,31 @@ function describeLastSeen(node) {
   return "as last seen";
 }
 
-/**
- * Returns the counter of the Raft node with this `log`: what its last committed write has stored. A node
- * describes only its latest entries, so if none of them tells, this is `undefined`.
- */
-function findCommittedCount(log) {
-  const committed = log.entries?.filter(entry => entry.index <= log.commit_index) ?? [];
-  const write = committed.findLast(entry => entry.key === cluster.counter.key);
-  if (write !== undefined) {
-    return write.value ?? "0";
+/** Returns the counter in a Raft node's store, or `undefined` if the supervisor could not read it. */
+function findStoredCount({ record }) {
+  if (record === undefined) {
+    return undefined;
   }
 
-  const isUnwritten = committed[0]?.index === 1 || cluster.counter.value === 0;
-  return isUnwritten ? "0" : undefined;
+  // `INCR` takes a missing key for 0.
+  const hex = record?.value_hex ?? null;
+  if (hex === null) {
+    return "0";
+  }
+  return new TextDecoder().decode(Uint8Array.from(hex.match(/../g) ?? [], byte => Number.parseInt(byte, 16)));
 }
 
 function findPresentCount(node) {
-  const copy = cluster.counter.copies.find(candidate => candidate.port === node.port);
-  return isRaftMode() ? findCommittedCount(currentLog(node)) : copy?.count;
+  if (!isRaftMode()) {
+    return cluster.counter.copies.find(copy => copy.port === node.port)?.count;
+  }
+
+  // A follower may have been polled after the leader, whose counter must not seem to lag. See `currentLog`.
+  const log = currentLog(node);
+  const laterWrite = log.entries?.findLast(({ index, key }) => {
+    return key === cluster.counter.key && index > node.raft.commit_index && index <= log.commit_index;
+  });
+  return laterWrite === undefined ? findStoredCount(node) : laterWrite.value ?? "0";
 }
 
 /** Anyone can store any text in the counter, and the tooltip of its entry has the rest. */

@@ -15,9 +15,9 @@ const EVENTUAL_ENDING = {
   findAction: () => () => actOnLink(cluster.nodes[0].port, cluster.nodes[1].port, "cut"),
 };
 
-function summaryView(answeredLabs) {
+function summaryView() {
   const { suggestion, button, findAction } = isRaftMode() ? RAFT_ENDING : EVENTUAL_ENDING;
-  const labs = availableLabs().filter(lab => answeredLabs.has(lab));
+  const labs = availableLabs().filter(lab => solvedLabs.has(lab));
 
   return {
     label: "Summary",

@@ -3,8 +3,8 @@
 // The places are `#introduction-3`, `#lab-2`, `#summary` and `#explore`. The guide owns the state, and the
 // URL follows it. Only the browser's own navigation goes the other way.
 //
-// The labs that were answered are kept in the tab's `sessionStorage`, because Back must not forget them. A
-// browser that blocks cookies throws on any use of it, and a reload then starts without them.
+// Once a lab's fault has begun, its entry in the browser's history also has the viewer's guess, and when the
+// lab was opened. The supervisor sends all events again after a reload, so that is enough to go on.
 
 function currentPlace() {
   if (introduction !== null) {
@@ -25,7 +25,26 @@ function pushPlace() {
 
 /** Corrects the URL without a new entry. Otherwise, Back would return to the URL that led here. */
 function replacePlace() {
-  history.replaceState({ demoId: cluster.demo_id }, "", currentPlace());
+  const state = { demoId: cluster.demo_id };
+  if (labRun?.trial) {
+    const { firstAttempt, guess, port } = labRun;
+    Object.assign(state, { openedAtUs, run: { firstAttempt, guess, port } });
+  }
+  history.replaceState(state, "", currentPlace());
+}
+
+/** Goes on with the lab whose fault had begun before a reload, if there is one. */
+function resumeLabRun() {
+  const lab = findLabInUrl();
+  const { state } = history;
+  if (lab !== undefined && state?.demoId === cluster.demo_id && state.run !== undefined) {
+    labRun = { ...createLabRun(lab), ...state.run };
+    openedAtUs = state.openedAtUs;
+  }
+}
+
+function findLabInUrl() {
+  return availableLabs().find((_lab, index) => location.hash === `#lab-${index + 1}`);
 }
 
 /** Opens the place that the URL names, and returns whether there is one. */
@@ -40,9 +59,9 @@ function openPlaceInUrl() {
 
   if (name === "introduction" && isRaftMode() && index in INTRODUCTION) {
     openIntroduction(index);
-  } else if (name === "lab" && index in availableLabs()) {
-    openLab(availableLabs()[index]);
-  } else if (name === "summary" && answeredLabs.size > 0) {
+  } else if (findLabInUrl() !== undefined) {
+    openLab(findLabInUrl());
+  } else if (name === "summary" && solvedLabs.size > 0) {
     openSummary();
   } else if (name === "explore") {
     resetGuide();
@@ -50,33 +69,6 @@ function openPlaceInUrl() {
     return false;
   }
   return true;
-}
-
-/** The name has the demo's id, so that a new demo on the same port starts at the beginning. */
-function storageNameOf(lab) {
-  return `${cluster.demo_id} ${lab.id}`;
-}
-
-function saveAnsweredLabs() {
-  try {
-    for (const lab of answeredLabs) {
-      sessionStorage.setItem(storageNameOf(lab), "answered");
-    }
-  } catch {
-    // See the top of this file.
-  }
-}
-
-function restoreAnsweredLabs() {
-  try {
-    for (const lab of LABS) {
-      if (sessionStorage.getItem(storageNameOf(lab)) !== null) {
-        answeredLabs.add(lab);
-      }
-    }
-  } catch {
-    // See the top of this file.
-  }
 }
 
 function initUrl() {

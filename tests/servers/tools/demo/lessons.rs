@@ -21,6 +21,10 @@ const PART_COUNTS: [usize; 8] = [1, 2, 3, 4, 5, 6, 6, 7];
 const LEGEND: &str =
     "[...byId('legend').children].filter(item => !item.hidden).map(item => item.innerText.trim())";
 
+/// An expression for the ids of the labs whose tabs have a tick.
+const SOLVED_LABS: &str =
+    "[...byId('labs').children].filter(tab => tab.textContent.includes('✓')).map(tab => tab.id)";
+
 #[test]
 #[ignore = "drives a browser"]
 fn the_introduction_starts_still_and_reveals_one_part_at_a_time() {
@@ -342,6 +346,31 @@ fn in_eventual_mode_requests_that_time_out_do_not_answer_the_partition_lab() {
     assert_eq!(answer_after_timeouts, "none yet");
 }
 
+/// Eventual mode has a single lab, so the summary comes next.
+#[test]
+#[ignore = "drives a browser"]
+fn a_lab_goes_on_after_a_reload_and_stays_solved_in_another_browser() {
+    let Some((browser, demo)) = open_demo_page("--eventual") else { return };
+    open_lab_and_guess(&browser, "#partition-lab", "No");
+    assert_eq!(browser.eval(SOLVED_LABS), json!([]));
+    press_guide_button(&browser, "Cut off");
+    browser.wait_until("labRun.trial !== null");
+
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_for_text("#guide-title", "You guessed “No”, but the answer is “Yes”");
+    press_guide_button(&browser, "Heal the links");
+    browser.wait_for_text("#guide-action", "See the summary");
+
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_for_text("#guide-label", "Summary");
+
+    drop(browser);
+    let Some(browser) = Browser::start() else { return };
+    load_page(&browser, &demo);
+    browser.wait_for_text("#guide-label", "Summary");
+    assert_eq!(browser.eval(SOLVED_LABS), json!(["partition-lab"]));
+}
+
 #[test]
 #[ignore = "drives a browser"]
 fn the_isolated_leader_lab_keeps_the_fork_in_view() {
@@ -398,7 +427,13 @@ fn check_verdict_for_a_surviving_entry(browser: &Browser) {
 }
 
 fn check_end_of_labs(browser: &Browser) {
-    press_guide_button(browser, "See the summary");
+    // The other labs were skipped, so they come before the summary.
+    browser.wait_for_text("#guide-action", "Next: hang lab");
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_for_text("#guide-title", "Hang lab");
+    assert_eq!(browser.eval(SOLVED_LABS), json!(["isolated-leader-lab"]));
+
+    browser.click("#open-summary");
     browser.wait_until("byId('next-lesson').checkVisibility()");
     assert_has(browser.text("#next-lesson"), "src/book/build.sh --open");
     assert_has(browser.text("#next-lesson"), "src/book/chapters/01_why_keep_copies.md");
@@ -411,7 +446,8 @@ fn check_end_of_labs(browser: &Browser) {
     assert_eq!(browser.eval("byId('open-replay').hidden"), true);
 
     press_guide_button(browser, "Heal the link");
-    press_guide_button(browser, "Back to the summary");
+    browser.wait_for_text("#guide-action", "Next: hang lab");
+    browser.click("#open-summary");
     browser.wait_for_text("#guide-label", "Summary");
 
     let lessons = browser.text("#guide-points");

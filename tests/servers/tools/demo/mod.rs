@@ -432,6 +432,8 @@ fn assert_only_its_own_page_controls_its_own_nodes(demo: &RunningDemo) {
          POST /nodes/{stranger}/kill -> 404
          POST /clients/write/{port} -> 400 …pause the clients first…
          POST /clients/write/{stranger} -> 404
+         POST /labs/1/solved | Origin: http://evil.example -> 403
+         POST /labs/256/solved -> 404
          POST /links/{port}/{port}/cut -> 404"
     );
     http::check(demo.page_port, &transcript);

@@ -217,6 +217,31 @@ fn the_eventual_demo_tells_past_losses_from_coming_ones_and_names_only_a_cause_i
 
 #[test]
 #[ignore = "drives a browser"]
+fn the_eventual_demo_promises_a_harmless_return_only_if_nothing_will_be_lost() {
+    let Some((browser, demo)) = open_demo_page("--eventual") else { return };
+    let [first, second, third] = demo.ports;
+
+    // A write that is on its way during the kill would really be lost.
+    demo.post("/clients/pause");
+    wait_until("all attempts have ended", || demo.counter("waiting") == 0);
+    demo.audit();
+    demo.post(&format!("/nodes/{first}/kill"));
+    wait_for_part(&browser, "#guide-text", "gets what it has missed");
+
+    demo.change_links(first, "cut");
+    wait_for_part(&browser, "#guide-text", "returns behind a cut link");
+    demo.change_links(first, "heal");
+
+    // The first node returns alone, so it cannot catch up.
+    demo.wait_for_more_increments();
+    for (port, action) in [(second, "kill"), (third, "kill"), (first, "restart")] {
+        demo.post(&format!("/nodes/{port}/{action}"));
+    }
+    wait_for_part(&browser, "#guide-text", "returns with those increments loses them");
+}
+
+#[test]
+#[ignore = "drives a browser"]
 fn the_raft_demo_does_not_blame_raft_for_an_overwritten_counter() {
     let Some((browser, demo)) = open_demo_page("") else { return };
     demo.wait_for_more_increments();

@@ -3,7 +3,7 @@
 use super::page::{load_page, open_demo_page, wait_for_more_increments_on_the_page};
 use super::running_demo::RunningDemo;
 use crate::common::browser::Browser;
-use crate::common::wait_until;
+use crate::common::{RawConnection, wait_until};
 
 #[test]
 #[ignore = "drives a browser"]
@@ -74,6 +74,40 @@ fn in_eventual_mode_writes_travel_both_ways_until_the_link_is_cut() {
     });
 }
 
+/// The entries that a node describes to the page do not tell the counter in any of these cases.
+#[test]
+#[ignore = "drives a browser"]
+fn the_cards_show_the_stored_counter_whatever_has_written_it() {
+    // More than a node describes.
+    const OTHER_WRITES: usize = 50;
+
+    let Some(browser) = Browser::start() else { return };
+    let demo = RunningDemo::start("");
+    load_page(&browser, &demo);
+    let mut connection = RawConnection::connect(demo.leader());
+    let wait_for_cards = |count| {
+        for port in demo.ports {
+            browser.wait_for_text(&format!("#node-{port} .count b"), count);
+        }
+    };
+
+    connection.check("MSET another 1 counter 7 -> +OK");
+    wait_for_cards("7");
+
+    for _ in 0..OTHER_WRITES {
+        connection.set("another", "2");
+    }
+    browser.wait_until(&format!(
+        "cluster.nodes.every(node => node.raft.commit_index > {OTHER_WRITES})"
+    ));
+    wait_for_cards("7");
+
+    connection.check("SET counter 8 -> +OK");
+    wait_for_cards("8");
+    connection.check("FLUSHALL -> +OK");
+    wait_for_cards("0");
+}
+
 /// The nodes are polled at different moments. This makes the leader's report the older one.
 #[test]
 #[ignore = "drives a browser"]
@@ -87,7 +121,8 @@ fn the_leaders_counter_is_not_behind_that_of_a_follower() {
     }
 
     let counts = browser.run(
-        "const { raft } = findLeader();
+        "const { raft, record } = findLeader();
+         record.value_hex = '30';
          raft.entries.pop();
          raft.last_index -= 1;
          raft.commit_index = raft.last_index;
