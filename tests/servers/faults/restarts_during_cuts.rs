@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::common::{
     FAULT_INJECTION, Node, assert_ok, http, query, replication_field, start_in_memory,
-    wait_for_peer_state, wait_for_peers, wait_until,
+    wait_for_peer_state, wait_until,
 };
 
 #[test]
@@ -29,7 +29,12 @@ fn a_partition_outlasts_a_restart_and_then_one_heal_ends_it_for_both_ids() {
     far.seeds = vec![neighbour.address()];
     far.restart();
     let new_id = replication_field(&far, "node_id");
-    wait_for_peers(&near, &new_id);
+
+    // An idle link asks for news only once a minute. A received write makes it ask within seconds.
+    wait_until("the neighbour has passed the new id on", || {
+        assert_ok(&neighbour, "SET k v");
+        query(&near, "PEERS").contains(&new_id)
+    });
     wait_for_peer_state(&far, near.port, "refused");
 
     http::check(near.port, &format!("POST /links/{new_id}/heal -> 204"));
