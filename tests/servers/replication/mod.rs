@@ -11,6 +11,8 @@
 //! Nodes come and go:
 //!
 //! - Nodes find each other through a seed, and separate clusters stay separate: `membership.rs`.
+//! - One wrong `--peer` does not merge two clusters with data directories: `cluster_ids.rs`.
+//! - A node that knows that it has lost its data serves no empty store: `lost_data.rs`.
 //! - A node reports ready only when it has the cluster's data: `readiness.rs`.
 //! - While it waits for a peer's data, a node does not report a key as missing: `catching_up.rs`.
 //! - An in-memory node stays a member until there is evidence of its end: `departures.rs`.
@@ -34,6 +36,7 @@
 mod addresses;
 mod catching_up;
 mod clocks;
+pub mod cluster_ids;
 mod convergence;
 mod copies;
 mod corruption;
@@ -43,6 +46,7 @@ mod faulty_peers;
 mod forgetting;
 mod future_timestamps;
 mod link_warnings;
+mod lost_data;
 mod membership;
 mod opening;
 mod peer_protocol;

@@ -75,7 +75,8 @@ use crate::seeds::{Seed, assert_seeds_pass, first_seeds, run_new_seeds};
 use clients::KEYS;
 use cluster::Cluster;
 use schedules::{
-    clocks, deletes, first_copy, joining, membership, outages, random, readiness, two_clusters,
+    clocks, cluster_ids, deletes, first_copy, joining, membership, outages, random, readiness,
+    two_clusters,
 };
 
 fn simulate_random_faults(seed: Seed) -> Coverage {
@@ -155,6 +156,9 @@ fn two_keys_share_a_bucket_and_the_others_have_their_own_shards() {
 // Each line is a test: the schedule, and its number of seeds in a debug and an optimized build.
 schedules! {
     clocks::no_value_expires_early_or_late: 1, 100;
+
+    cluster_ids::concurrent_joins_end_with_one_id: 2, 60;
+    cluster_ids::directories_without_an_id_agree_on_one: 1, 30;
 
     deletes::a_delete_survives_waiting_in_a_change_queue: 1, 20;
     deletes::tombstones_are_kept_only_while_a_member_is_offline: 1, 1;

@@ -1,12 +1,13 @@
 //! The schedules: functions that drive a cluster through requests and faults, and check it.
 //!
-//! There are two kinds. [`random`], [`joining`], [`outages`], [`clocks`] and [`two_clusters`] draw
-//! their faults at random, to find bugs that no one has thought of. But a bug that needs five
-//! events in an exact order is too rare for that. So [`deletes`], [`first_copy`], [`membership`]
-//! and [`readiness`] script known dangers step by step, and leave only details such as the delays
-//! of messages to the seed.
+//! There are two kinds. [`random`], [`joining`], [`outages`], [`clocks`], [`cluster_ids`] and
+//! [`two_clusters`] draw their faults at random, to find bugs that no one has thought of. But a bug
+//! that needs five events in an exact order is too rare for that. So [`deletes`], [`first_copy`],
+//! [`membership`] and [`readiness`] script known dangers step by step, and leave only details such
+//! as the delays of messages to the seed.
 
 pub mod clocks;
+pub mod cluster_ids;
 pub mod deletes;
 pub mod first_copy;
 pub mod joining;

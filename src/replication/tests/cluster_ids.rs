@@ -1,0 +1,119 @@
+//! When a node has a [cluster id](crate::peers::members::cluster_id), and whom it then refuses.
+
+use std::sync::Arc;
+
+use super::{OWN, START, TestNode, durable_hello_from};
+use crate::base::types::{ClusterId, NodeId};
+use crate::command::operation::Operation;
+use crate::peers::handshake::accept_hello;
+use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::messages::hello::{Hello, HelloRecipient};
+
+const SHOP: ClusterId = 20;
+const TEST: ClusterId = 10;
+
+impl TestNode {
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.manager.local_hello().expect("a HELLO").cluster_id
+    }
+
+    fn accepts(&self, hello: &Hello) -> bool {
+        let reply = accept_hello(Arc::clone(&self.manager) as _, hello, None, &mut None);
+        reply.expect("a reply").is_for(hello.node_id)
+    }
+
+    fn write_a_key(&self) {
+        let write = Operation::put(b"name", b"Dylan");
+        assert!(self.manager.writer.write(&write, START, |_record| 0).is_ok());
+    }
+}
+
+fn durable_node() -> TestNode {
+    let node = TestNode::on_disk(Box::new(|_| Ok(())));
+    node.manager.start_links();
+    node
+}
+
+/// Returns the HELLO of a node that has this one as a member.
+fn hello_by_id(node_id: NodeId, cluster_id: ClusterId) -> Hello {
+    Hello { cluster_id: Some(cluster_id), ..durable_hello_from(node_id) }
+}
+
+/// Returns the HELLO of a node that dials this one as its `--peer`.
+fn hello_by_seed(node_id: NodeId, cluster_id: ClusterId) -> Hello {
+    Hello { recipient: HelloRecipient::Anyone, ..hello_by_id(node_id, cluster_id) }
+}
+
+#[test]
+fn a_node_makes_an_id_only_with_a_directory_data_and_a_member() {
+    let standalone = durable_node();
+    standalone.write_a_key();
+    assert_eq!(standalone.cluster_id(), None);
+
+    let in_memory = TestNode::in_memory();
+    in_memory.manager.bootstrap.set_needed(false);
+    in_memory.write_a_key();
+    in_memory.receive_hello(&durable_hello_from(3));
+    assert_eq!(in_memory.cluster_id(), None);
+
+    let member = durable_node();
+    member.receive_hello(&durable_hello_from(3));
+    assert_eq!(member.cluster_id(), None);
+    member.write_a_key();
+    assert_eq!(member.cluster_id(), Some(OWN.node_id));
+}
+
+/// The cluster from which the node is about to get its copy may have an id already.
+#[test]
+fn a_clients_write_during_a_bootstrap_makes_no_id() {
+    let node = durable_node();
+    node.manager.bootstrap.set_needed(true);
+    node.receive_hello(&durable_hello_from(3));
+
+    node.write_a_key();
+
+    assert_eq!(node.cluster_id(), None);
+}
+
+#[test]
+fn a_node_joins_the_first_of_two_clusters_and_refuses_the_second() {
+    let node = durable_node();
+
+    assert!(node.accepts(&hello_by_seed(3, SHOP)));
+
+    assert!(!node.accepts(&hello_by_seed(4, TEST)));
+    assert!(!node.accepts(&hello_by_id(4, TEST)));
+    assert_eq!(node.cluster_id(), Some(SHOP));
+}
+
+/// Node 4 was empty and named two clusters. It has joined the other one, and still dials its seed.
+#[test]
+fn a_member_that_has_joined_another_cluster_is_refused() {
+    let node = durable_node();
+    assert!(node.accepts(&hello_by_seed(3, SHOP)));
+    assert!(node.accepts(&Hello { cluster_id: None, ..hello_by_seed(4, TEST) }));
+
+    assert!(!node.accepts(&hello_by_seed(4, TEST)));
+    assert_eq!(node.cluster_id(), Some(SHOP));
+}
+
+#[test]
+fn members_of_each_other_take_the_smaller_id() {
+    let node = durable_node();
+    assert!(node.accepts(&hello_by_seed(3, SHOP)));
+
+    for id_of_member in [TEST, SHOP] {
+        assert!(node.accepts(&hello_by_id(3, id_of_member)));
+        assert_eq!(node.cluster_id(), Some(TEST));
+    }
+}
+
+#[test]
+fn a_node_that_has_removed_its_last_member_may_join_another_cluster() {
+    let node = durable_node();
+    assert!(node.accepts(&hello_by_seed(3, SHOP)));
+
+    node.forget(3);
+
+    assert!(node.accepts(&hello_by_seed(4, TEST)));
+}
