@@ -1,166 +1,140 @@
-//! The previous release and this version refuse each other without losing data, and the manual's
-//! steps take a cluster from either to the other.
-//!
-//! The previous release speaks another protocol between nodes. Once it speaks the same one, these
-//! tests of refusal must give way to tests of a rolling restart.
+//! The previous release and this version share a cluster, and open each other's data directories.
+//! So a rolling upgrade, or a rollback, loses no write and brings no deleted key back.
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use kvstore::client::Client;
 
 use crate::common::released::previous_release;
 use crate::common::{
-    FAST_ELECTIONS, Node, PASSWORD, RaftCluster, assert_has, assert_ok, binary, client, export,
-    kvstore, poll, put_all, query, replication_number, run, start_linked, wait_for_field,
-    wait_for_peer_row, wait_for_reply, wait_until, wait_until_linked, wait_until_not_ready,
+    FAST_ELECTIONS, FAULT_INJECTION, Node, PASSWORD, RaftCluster, assert_ok, binary, client, poll,
+    put_all, query, start_linked, under_load, wait_for_field, wait_for_reply, wait_until,
+    wait_until_linked, wait_until_ready,
 };
+use crate::replication::cluster_ids::wait_for_one_cluster_id;
 
-/// What a node of this version logs when the previous release dials it.
-const DIALED_BY_OLD: &str = "cannot share a cluster with release";
-
-/// What a node of this version says about a peer of the previous release.
-const PEER_IS_OLD: &str = "or runs release 0.27 or older";
-
-/// The operator begins a rolling restart, as with earlier upgrades.
 #[test]
 #[ignore = "builds the released version"]
-fn a_node_that_is_upgraded_alone_is_refused_and_no_side_forgets_the_other() {
+fn a_rolling_upgrade_and_rollback_work_under_load() {
     let Some(old) = previous_release() else { return };
+    let new = binary();
     let mut nodes = start_disk_nodes(old);
-    let mut keys = write_and_delete_keys(&nodes, "before");
+
+    // Upgrade two nodes, roll them back, and then upgrade all three.
+    let steps = [(0, new), (1, new), (1, old), (0, old), (2, new), (0, new), (1, new)];
+    check_replacements_under_load(&mut nodes, &steps);
+
+    wait_for_one_cluster_id(&nodes);
     wait_until_tombstones_are_dropped(&nodes);
-
-    replace(&mut nodes[2..], binary());
-    wait_for_peer_row(&nodes[2], nodes[0].port, PEER_IS_OLD);
-    wait_until_not_ready(&nodes[2], "To upgrade, stop all nodes");
-    nodes[2].wait_for_log(DIALED_BY_OLD);
-    wait_for_peer_row(&nodes[0], nodes[2].port, DIALED_BY_OLD);
-
-    // Each side deletes a key, counts no copy on the other side, and keeps the tombstone.
-    for (node, copies) in [(&nodes[0], 1), (&nodes[2], 0)] {
-        let key = keys.pop().expect("a key is left");
-        node.connect().check(&format!("DEL {key}; WAIT 2 2000 -> :1; :{copies}"));
-        assert!(replication_number(node, "tombstones") > 0);
-    }
-
-    replace(&mut nodes[..2], binary());
-    wait_until_linked(&nodes);
-    wait_for_keys(&nodes, &keys);
-}
-
-/// If the empty node looked ready, the operator would go on to restart the last one with the data.
-#[test]
-#[ignore = "builds the released version"]
-fn an_in_memory_node_that_is_upgraded_alone_is_not_ready() {
-    let Some(old) = previous_release() else { return };
-
-    // The first node has no `--peer`, and the second has one.
-    for upgraded in [0, 1] {
-        let mut nodes = start_memory_nodes(old);
-        let keys = write_and_delete_keys(&nodes, "before");
-
-        replace(&mut nodes[upgraded..=upgraded], binary());
-
-        wait_until_not_ready(&nodes[upgraded], "To upgrade, stop all nodes");
-        assert_eq!(query(&nodes[1 - upgraded], "DBSIZE"), keys.len().to_string());
-    }
-}
-
-#[test]
-#[ignore = "builds the released version"]
-fn a_raft_node_that_is_upgraded_alone_neither_serves_nor_creates_a_second_cluster() {
-    let Some(old) = previous_release() else { return };
-    let mut cluster = start_raft_nodes(old);
-    let keys = write_and_delete_keys(&cluster.nodes, "before");
-
-    // The founder has no `--peer`. It runs first with its data, and then without.
-    replace(&mut cluster.nodes[..1], binary());
-    cluster[0].wait_for_log(DIALED_BY_OLD);
-    assert_has(cluster[0].connect().query("SET k v"), "(not stored)");
-    cluster.nodes[0].restart_empty();
-    wait_until_not_ready(&cluster[0], "has dialed this empty node");
-    assert_has(cluster[0].connect().query("SET k v"), "(not stored)");
-
-    wait_for_keys(&cluster.nodes[1..], &keys);
-}
-
-/// The previous release answers `NOAUTH`, which must not tempt this one to log in.
-#[test]
-#[ignore = "builds the released version"]
-fn nodes_with_a_password_explain_the_refusal_too() {
-    let Some(old) = previous_release() else { return };
-    let [old_node, new_node] = [old, binary()].map(|program| {
-        Node::memory().with_program(Command::new(program)).env("KVSTORE_PASSWORD", PASSWORD)
-    });
-
-    let new_node = new_node.peer(old_node.port).start();
-    let _old_node = old_node.peer(new_node.port).start();
-
-    new_node.wait_for_log(PEER_IS_OLD);
-    new_node.wait_for_log(DIALED_BY_OLD);
-}
-
-/// Each version collects tombstones while the other is not running.
-#[test]
-#[ignore = "builds the released version"]
-fn directories_are_upgraded_and_downgraded_by_restarting_all_nodes_together() {
-    let Some(old) = previous_release() else { return };
-    let mut nodes = start_disk_nodes(old);
-
-    let mut keys = Vec::new();
-    for (round, program) in [binary(), old, binary()].into_iter().enumerate() {
-        keys.extend(write_and_delete_keys(&nodes, &format!("round{round}")));
-        wait_until_tombstones_are_dropped(&nodes);
-
-        replace(&mut nodes, program);
-        wait_until_linked(&nodes);
-        wait_for_keys(&nodes, &keys);
-    }
-    assert_ok(&nodes[0], "PUT k v");
 }
 
 /// Each version reads the log that the other has written.
 #[test]
 #[ignore = "builds the released version"]
-fn a_raft_cluster_is_upgraded_and_downgraded_by_restarting_all_nodes_together() {
+fn a_raft_rolling_upgrade_and_rollback_work_under_load() {
     let Some(old) = previous_release() else { return };
+    let new = binary();
     let mut cluster = start_raft_nodes(old);
 
-    let mut keys = Vec::new();
-    for (round, program) in [binary(), old, binary()].into_iter().enumerate() {
-        keys.extend(write_and_delete_keys(&cluster.nodes, &format!("round{round}")));
+    let steps = [(0, new), (1, new), (1, old), (2, new), (0, old), (1, new), (0, new)];
+    check_replacements_under_load(&mut cluster.nodes, &steps);
 
-        replace(&mut cluster.nodes, program);
-        cluster.wait_until_ready();
-        cluster.wait_for_voters(3);
-        wait_for_keys(&cluster.nodes, &keys);
+    cluster.wait_for_voters(3);
+    cluster.wait_until_converged();
+}
+
+/// Neither node has a disk, so at each restart the other version has the only copy.
+#[test]
+#[ignore = "builds the released version"]
+fn in_memory_nodes_keep_their_keys_through_an_upgrade_and_a_rollback() {
+    let Some(old) = previous_release() else { return };
+    let new = binary();
+    let mut nodes = start_linked([(); 2].map(|()| Node::memory().with_program(Command::new(old))));
+    let keys = write_and_delete_keys(&nodes, "before");
+
+    for (index, program) in [(0, new), (1, new), (0, old), (1, old)] {
+        replace_node(&mut nodes, index, program);
+        wait_for_keys(&nodes, &keys);
     }
 }
 
 #[test]
 #[ignore = "builds the released version"]
-fn a_cluster_in_memory_is_upgraded_with_an_export() {
+fn both_versions_accept_each_others_proof_of_the_password() {
     let Some(old) = previous_release() else { return };
-    let mut nodes = start_memory_nodes(old);
-    let keys = write_and_delete_keys(&nodes, "before");
+    let [old_node, new_node] = [old, binary()]
+        .map(|program| Node::memory().with_program(Command::new(program)).env("RUST_LOG", "info"));
 
-    let backup = export(&nodes[0], "").success();
-    replace(&mut nodes, binary());
+    let old_node = old_node.env("KVSTORE_PASSWORD", PASSWORD).start();
+    let new_node = new_node.env("KVSTORE_PASSWORD", PASSWORD).peer(old_node.port).start();
+
+    new_node.wait_for_log(" is live");
+    old_node.wait_for_log(" is live");
+}
+
+/// The stopped member still has keys that the others delete, and misses that a fourth node joins.
+#[test]
+#[ignore = "builds the released version"]
+fn a_member_that_was_stopped_throughout_an_upgrade_rejoins() {
+    let Some(old) = previous_release() else { return };
+    let [a, b, mut stopped] = start_disk_nodes(old);
+    let mut nodes = vec![a, b];
+    assert_ok(&stopped, "SET deleted v");
+    wait_for_reply(&nodes[0], "GET deleted", "v");
+    stopped.stop();
+
+    nodes.push(disk_node(old).peer(nodes[0].port).start());
     wait_until_linked(&nodes);
-    run(&mut kvstore(format!("client localhost:{}", nodes[0].port)), backup).success();
+    for index in 0..nodes.len() {
+        replace_node(&mut nodes, index, binary());
+    }
+    wait_until_ready(&nodes[0]);
+    assert_eq!(query(&nodes[0], "DEL deleted"), "1");
+    let keys = write_and_delete_keys(&nodes, "after");
 
+    nodes.push(stopped.with_program(Command::new(binary())).start());
+
+    wait_until_linked(&nodes);
     wait_for_keys(&nodes, &keys);
+    wait_for_one_cluster_id(&nodes);
 }
 
-/// Starts two in-memory nodes. The first is the seed of the second.
-fn start_memory_nodes(program: &Path) -> [Node; 2] {
-    start_linked([(); 2].map(|()| Node::memory().with_program(Command::new(program))))
+/// Each side makes up a cluster id by itself. A restart ends a node's own `PARTITION`, so the two
+/// nodes take turns to keep up the cut.
+#[test]
+#[ignore = "builds the released version"]
+fn the_two_sides_of_a_partition_are_upgraded_separately_and_merge_again() {
+    let Some(old) = previous_release() else { return };
+    let mut nodes = Vec::from(start_linked([disk_node(old), disk_node(old)]));
+    let mut keys = write_and_delete_keys(&nodes, "before");
+
+    for (upgraded, other) in [(0, 1), (1, 0)] {
+        nodes[other].set_partitioned(true);
+        nodes[upgraded].stop();
+        nodes[upgraded].program = Command::new(binary());
+        nodes[upgraded].restart();
+        keys.extend(write_and_delete_keys(&nodes[upgraded..=upgraded], &format!("side{upgraded}")));
+    }
+    nodes[0].set_partitioned(false);
+
+    wait_until_linked(&nodes);
+    wait_for_keys(&nodes, &keys);
+    wait_for_one_cluster_id(&nodes);
 }
 
-/// Starts three durable nodes. Every node is a seed of every node, and tombstones have a grace
-/// period of only a second.
+/// Configures a durable node whose tombstones have a grace period of only a second.
+fn disk_node(program: &Path) -> Node {
+    let options = ["--fsync=everysec", "--tombstone-grace=1", FAULT_INJECTION];
+    Node::disk().with(&options).with_program(Command::new(program))
+}
+
+/// Starts three durable nodes. Every node is a seed of every node.
 fn start_disk_nodes(program: &Path) -> [Node; 3] {
-    let options = ["--fsync=everysec", "--tombstone-grace=1"];
-    let nodes = [(); 3].map(|()| Node::disk().with(&options).with_program(Command::new(program)));
+    let nodes = [(); 3].map(|()| disk_node(program));
     let ports = nodes.each_ref().map(|node| node.port);
 
     let nodes = nodes.map(|mut node| {
@@ -178,14 +152,71 @@ fn start_raft_nodes(program: &Path) -> RaftCluster {
     RaftCluster::from_nodes([(); 3].map(new_node))
 }
 
-/// Stops all of `nodes`, and then starts `program` with the same options and directories.
-fn replace(nodes: &mut [Node], program: &Path) {
-    for node in nodes.iter_mut() {
-        node.stop();
+/// Stops a node, starts `program` on its data directory, and waits until all links are live.
+fn replace_node(nodes: &mut [Node], index: usize, program: &Path) {
+    nodes[index].stop();
+    nodes[index].program = Command::new(program);
+    nodes[index].restart();
+    wait_until_linked(&*nodes);
+}
+
+/// Replaces nodes while a client writes to each of the three. A step is the index of a node and its
+/// next program. In the end, every node must hold exactly the keys that the clients have left.
+fn check_replacements_under_load(nodes: &mut [Node], steps: &[(usize, &Path)]) {
+    let addresses: Vec<String> = nodes.iter().map(Node::client_address).collect();
+    let batch_counts: [AtomicUsize; 3] = Default::default();
+
+    let keys_by_writer = under_load(
+        batch_counts.len(),
+        |writer, should_continue| {
+            let mut client = Client::connect(&addresses[writer]).expect("connect to the node");
+            let mut remaining = Vec::new();
+            while should_continue() {
+                let batch = batch_counts[writer].load(Ordering::Relaxed);
+                remaining.extend(write_batch(&mut client, &format!("{writer}:{batch}")));
+                batch_counts[writer].fetch_add(1, Ordering::Relaxed);
+            }
+            remaining
+        },
+        || {
+            wait_for_whole_batches(&batch_counts);
+            for &(index, program) in steps {
+                replace_node(nodes, index, program);
+                wait_for_whole_batches(&batch_counts);
+            }
+        },
+    );
+
+    wait_for_keys(nodes, &keys_by_writer.concat());
+}
+
+/// Puts keys that begin with `prefix`, deletes every second one, and returns the others. Each
+/// request is repeated until it is acknowledged, because the node may be restarting.
+fn write_batch(client: &mut Client, prefix: &str) -> Vec<String> {
+    const KEYS_PER_BATCH: usize = 40;
+    // The test is about versions, and not about how fast a restarted node catches up.
+    const PAUSE_AFTER_PUT: Duration = Duration::from_millis(1);
+
+    let keys: Vec<String> =
+        (0..KEYS_PER_BATCH).map(|number| format!("{prefix}:{number}")).collect();
+    for key in &keys {
+        poll("a put is acknowledged", || client.put(key, key).ok());
+        thread::sleep(PAUSE_AFTER_PUT);
     }
-    for node in nodes {
-        node.program = Command::new(program);
-        node.restart();
+
+    let mut remaining = Vec::new();
+    for pair in keys.chunks(2) {
+        remaining.push(pair[0].clone());
+        poll("a delete is acknowledged", || client.delete(&pair[1]).ok());
+    }
+    remaining
+}
+
+/// Waits until each client has finished its current batch, and then a whole new one.
+fn wait_for_whole_batches(batch_counts: &[AtomicUsize; 3]) {
+    let counts_before = batch_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+    for (count, before) in batch_counts.iter().zip(counts_before) {
+        wait_until("a whole batch is written", || count.load(Ordering::Relaxed) > before + 1);
     }
 }
 
