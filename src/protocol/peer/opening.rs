@@ -28,7 +28,8 @@
 //!
 //! A connection speaks the highest version that both nodes know. A change to any other message
 //! needs a new version, and the release that makes it also speaks the version of the release
-//! before, so that a rolling restart works. `MEET` and its reply never change.
+//! before, so that a rolling restart works. `MEET` and its reply never change. A new request needs
+//! no new version if an older node may simply refuse it, as with `PEER CALLBACK`.
 //!
 //! # What is left out
 //!

@@ -13,12 +13,14 @@
 //! - New nodes join the right cluster, and two clusters never merge: `joining.rs`.
 //! - Any member but the last voter can be removed, and its id never returns: `removal.rs`.
 //! - Members stay connected, and find each other at new addresses: `links.rs`.
+//! - A leader whose port is blocked does not stop its followers: `call_back.rs`.
 //! - After the loss of a majority, a survivor can become a new cluster: `survivors.rs`.
 //!
 //! These tests stage one scenario each. [`crate::faults`] checks what concurrent clients observe
 //! during faults, and `tests/raft_traces/` shows the algorithm message by message.
 
 mod busy_remedies;
+mod call_back;
 mod copies;
 mod failover;
 mod founding;

@@ -4,8 +4,8 @@ use kvstore::config::VALUE_BYTES_MAX;
 use kvstore::internals::protocol::encode_request;
 
 use crate::common::{
-    Node, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, client, http, metric, readiness,
-    wait_until, wait_until_ready,
+    Node, PATIENT_REQUESTS, RaftCluster, RawConnection, WAIT_TIMEOUT, assert_has, client, http,
+    metric, query, readiness, wait_until, wait_until_ready,
 };
 
 /// Leader A acknowledges `SET name 2` once B has stored it, while C may still hold 1. If C answered
@@ -94,6 +94,23 @@ fn wait_at_a_follower_works_when_the_leader_replies_slowly() {
     wait_until("a write succeeds", || connection.call_line("PUT k v") == "OK");
 
     connection.assert_reply("WAIT 1 10000\n", "1\n");
+}
+
+/// If the leader closed the follower's link, all clients of that follower would be left in doubt.
+#[test]
+fn replies_to_a_follower_do_not_count_against_the_leaders_reply_memory() {
+    let mut cluster = RaftCluster::founders(2, &["--election-timeout=60000", PATIENT_REQUESTS]);
+    cluster.nodes.sort_by_key(|node| node.port);
+    cluster[0].options.push("--reply-memory=1MiB".into());
+    cluster.start_stopped();
+    cluster.wait_until_ready();
+    assert_eq!(cluster.leader(), 0);
+    let value = "v".repeat(2 * 1024 * 1024);
+    cluster[0].connect().set("large", &value);
+
+    let reply = query(&cluster[1], "GETDEL large");
+
+    assert!(reply == value, "{reply:.200}");
 }
 
 /// A load balancer uses every node that is ready, so followers must be ready too. An operator finds

@@ -34,7 +34,12 @@ tests:
       - {series: 'kvstore_raft_commit_index{instance="slow_to_apply"}', values: '50000x20'}
       - {series: 'kvstore_raft_applied_index{instance="slow_to_apply"}', values: '30000x20'}
       - {series: 'kvstore_wrong_passwords_total{instance="a"}', values: '0+60x20'}
+      - {series: 'kvstore_raft_undialable_peers{instance="called_back"}', values: '1x20'}
+      - {series: 'kvstore_raft_undialable_peers{instance="repaired"}', values: '1x7 0x12'}
     alert_rule_test:
+      - eval_time: 10m
+        alertname: KvstorePortBlocked
+        exp_alerts: [{exp_labels: {instance: called_back}}]
       - {eval_time: 10m, alertname: KvstoreNearlyFull, exp_alerts: [{exp_labels: {instance: full}}]}
       - {eval_time: 10m, alertname: KvstoreWithoutLeader, exp_alerts: [{exp_labels: {job: lost}}]}
       - eval_time: 15m

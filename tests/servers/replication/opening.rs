@@ -93,6 +93,16 @@ fn a_dialer_that_does_not_prove_the_password_gets_one_error_and_nothing_else() {
     a.connect().check(&format!("AUTH {PASSWORD}; PEERS -> +OK; []"));
 }
 
+/// A node's link would take the connection, and send the caller a proof to test guesses against.
+#[test]
+fn a_dialer_that_does_not_prove_the_password_cannot_call_back() {
+    let a = Node::raft().env("KVSTORE_PASSWORD", PASSWORD).start();
+    let mut dialer = FakePeer::connect(&a);
+    dialer.ask("MEET 3 3 nonce 1");
+
+    assert_has(dialer.refusal("CALLBACK 1"), "Authentication required");
+}
+
 /// The operator may look at either node.
 #[test]
 fn both_nodes_say_which_of_them_lacks_the_password() {
