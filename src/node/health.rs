@@ -182,7 +182,13 @@ mod tests {
 
     fn peer(id: Option<u64>, role: &'static str, state: PeerState) -> PeerStatus {
         let raft = Some(RaftPeer { role, matched: None, is_behind: false });
-        PeerStatus { id, raft, state: state.to_string(), ..PeerStatus::default() }
+        PeerStatus {
+            id,
+            raft,
+            state: state.to_string(),
+            link_state: state,
+            ..PeerStatus::default()
+        }
     }
 
     #[test]

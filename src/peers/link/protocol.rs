@@ -116,6 +116,6 @@ pub enum SyncState {
     CatchingUp,
     /// The peer has caught up, and changes are sent as they happen.
     Live,
-    /// The peer refuses some records, for this reason.
-    Refused(&'static str),
+    /// The peer accepts only deletes, because its disk is full.
+    FullDisk,
 }

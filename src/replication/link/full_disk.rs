@@ -29,7 +29,6 @@ use crate::base::error::{Code, Refusal};
 use crate::base::reason::Cause;
 use crate::peers::link::batch_size::BatchLimits;
 use crate::peers::link::protocol::SyncState;
-use crate::peers::link::status::FULL_DISK;
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::store::expiry_update::decode_log;
 
@@ -84,7 +83,7 @@ impl DiskSpace {
     pub(super) fn refusal(self) -> Option<SyncState> {
         match self {
             DiskSpace::Available => None,
-            DiskSpace::Full => Some(SyncState::Refused(FULL_DISK)),
+            DiskSpace::Full => Some(SyncState::FullDisk),
         }
     }
 }

@@ -15,7 +15,6 @@ use crate::durability::snapshot::compact;
 use crate::durability::tests::disk_model::Faults;
 use crate::node::peer_requests::PeerSession;
 use crate::peers::link::protocol::{LinkProtocol, ProtocolStep, SyncState};
-use crate::peers::link::status::FULL_DISK;
 use crate::peers::messages::hello::{Hello, Standing};
 use crate::peers::messages::requests::{PeerReply, PeerRequest};
 use crate::protocol::resp::client::Response;
@@ -24,7 +23,7 @@ use crate::replication::EventualLinkProtocol;
 use crate::store::record::Record;
 use crate::store::version::Version;
 
-const REFUSED: SyncState = SyncState::Refused(FULL_DISK);
+const REFUSED: SyncState = SyncState::FullDisk;
 
 /// The longest that the worker of a connected link sleeps.
 const SLEEP_MAX_MS: u64 = 250;
