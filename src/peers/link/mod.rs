@@ -6,6 +6,8 @@
 //! | [`wire`] | that socket, with a timeout on inactivity |
 //! | [`dialer`] | decides when to dial, and what to do after a failure |
 //! | [`failure`] | why an attempt or a connection has failed |
+//! | [`script_group`] | how a node of `run_server.sh` notices that its peer has stopped |
+//! | [`reporter`] | publishes each failure, for `PEERS` and the log |
 //! | [`hang_ups`] | whether a peer that has hung up deserves a warning |
 //! | [`machines`] | which IP addresses behind a name have answered |
 //! | [`protocol`] | the trait through which a replication mode decides what to send |
@@ -20,6 +22,8 @@ mod hang_ups;
 pub mod inbound;
 mod machines;
 pub mod protocol;
+mod reporter;
+mod script_group;
 pub mod status;
 pub mod wire;
 pub mod worker;
