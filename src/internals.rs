@@ -56,6 +56,7 @@ pub mod peers {
     pub use crate::peers::anti_entropy::{bucket_digests, shard_digests};
     pub use crate::peers::handshake::accept_hello;
     pub use crate::peers::handshake::handler::PeerHandler;
+    pub use crate::peers::handshake::own_hello::local_hello;
     pub use crate::peers::identity::{Incarnation, LinkId};
     pub use crate::peers::link::dialer::Dialer;
     pub use crate::peers::link::inbound::{InboundPeer, Socket};

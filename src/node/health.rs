@@ -35,7 +35,7 @@ impl Node {
 
         // During a rolling restart to a release that is too far ahead, this node would otherwise
         // look ready without the cluster's data, and the operator would restart the next one.
-        if let Some(reason) = self.replicator.peer_handler().inbound().refused.other_version()
+        if let Some(reason) = self.replicator.peer_handler().table().inbound.refused.other_version()
             && peers.iter().all(|peer| peer.id.is_none())
             && self.store.size().keys == 0
         {

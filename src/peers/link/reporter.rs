@@ -66,7 +66,7 @@ impl Reporter {
     /// Returns the member's preferred address, if the link has dialed none of its addresses.
     fn preferred_address_if_searching(&self) -> Option<String> {
         let dialed = self.peer.address();
-        let members = lock(self.handler.member_list());
+        let members = lock(&self.handler.table().members);
         let entry = members.by_link.get(&self.peer.link_id)?;
 
         match entry {
@@ -109,7 +109,7 @@ impl Reporter {
         let had_handshake = self.peer.connected_id().is_some();
         let address = self.peer.address();
 
-        let members = lock(self.handler.member_list());
+        let members = lock(&self.handler.table().members);
         let Some(entry) = members.by_link.get(&self.peer.link_id) else { return };
         let own_addresses = entry.addresses().to_vec();
         drop(members);

@@ -20,7 +20,7 @@ pub(super) fn may_be_exiting(handler: &dyn PeerHandler, peer: &PeerHandle) -> bo
         return false;
     }
 
-    let senders = handler.inbound().incarnations();
+    let senders = handler.table().inbound.incarnations();
     !peer.connected_incarnation().is_some_and(|connected| senders.contains(&connected))
 }
 
@@ -62,5 +62,5 @@ pub(super) fn choose_retry(
 }
 
 fn may_drop(handler: &dyn PeerHandler, peer: &PeerHandle) -> bool {
-    lock(handler.member_list()).may_drop(peer.link_id)
+    lock(&handler.table().members).may_drop(peer.link_id)
 }

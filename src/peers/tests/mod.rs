@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use super::handshake::handler::PeerHandler;
 use super::handshake::verdict::Verdict;
 use super::identity::{Identity, Incarnation, LinkId};
-use super::link::inbound::InboundTable;
 use super::link::protocol::Target;
 use super::link::status::PeerHandle;
 use super::members::list::{MemberList, SavedMemberList};
 use super::messages::hello::Hello;
+use super::table::PeerTable;
 use crate::base::clock::{self, ClusterClock};
 use crate::base::error::Result;
 use crate::base::locks::lock;
@@ -21,10 +21,9 @@ use crate::config::DialPolicy;
 pub(super) struct FakeNode {
     /// Where every link is told to dial.
     pub(super) target: Mutex<Target>,
-    pub(super) members: Mutex<MemberList>,
+    pub(super) table: PeerTable,
     /// Runs right after a peer has been classified, to simulate a race with another thread.
     after_verdict: Mutex<fn(&FakeNode)>,
-    inbound: InboundTable,
 }
 
 impl FakeNode {
@@ -39,20 +38,15 @@ impl FakeNode {
 
         Arc::new(FakeNode {
             target: Mutex::new(Target::Addresses(vec!["a:1".into(), "b:1".into()])),
-            members: Mutex::new(members),
+            table: PeerTable::new(members),
             after_verdict: Mutex::new(|_| ()),
-            inbound: InboundTable::default(),
         })
     }
 }
 
 impl PeerHandler for FakeNode {
-    fn inbound(&self) -> &InboundTable {
-        &self.inbound
-    }
-
-    fn member_list(&self) -> &Mutex<MemberList> {
-        &self.members
+    fn table(&self) -> &PeerTable {
+        &self.table
     }
 
     fn clock(&self) -> &ClusterClock {

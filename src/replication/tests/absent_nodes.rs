@@ -8,6 +8,7 @@ use crate::base::locks::lock;
 use crate::base::types::NodeId;
 use crate::command::operation::Operation;
 use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::handshake::own_hello::{local_hello, local_hello_with_gossip};
 use crate::peers::identity::format_id;
 use crate::peers::link::dialer::Dialer;
 use crate::peers::link::inbound::InboundPeer;
@@ -40,7 +41,7 @@ enum Event {
 
 impl TestNode {
     fn link_at(&self, address: &str) -> Arc<LinkHandle> {
-        let link_id = lock(self.manager.member_list()).links_for_target(address)[0];
+        let link_id = lock(&self.manager.table().members).links_for_target(address)[0];
         Arc::clone(&self.manager.cluster.links()[&link_id])
     }
 
@@ -190,7 +191,7 @@ fn a_seed_that_is_forgotten_at_one_node_is_forgotten_at_the_next() {
     let [first, second] = [(); 2].map(|()| TestNode::beside_closed_seed(SEED));
 
     first.manager.forget(SEED).expect("a seed");
-    let bans = lock(first.manager.member_list()).bans();
+    let bans = lock(&first.manager.table().members).bans();
     second.complete_handshake(&Hello { bans, ..empty_hello_from(OTHER) });
 
     assert_eq!(second.bootstrap_advice(), "");
@@ -272,7 +273,7 @@ fn gossip_of_a_member_that_has_left_is_answered_with_a_ban() {
     let reply = Hello { members: vec![gossip], ..hello_from(OTHER) };
     let bans_after_gossip = || {
         node.complete_handshake(&reply);
-        node.manager.local_hello_with_gossip().expect("an address").bans
+        local_hello_with_gossip(&*node.manager).expect("an address").bans
     };
 
     // While it is still connected, it may be about to say goodbye to node 4 too.
@@ -316,7 +317,7 @@ fn a_node_does_not_wait_for_a_seed_that_has_its_own_address() {
 fn no_key_is_missing_while_a_name_that_leads_to_this_node_is_searched() {
     let node = TestNode::with_seeds(None, &["db:1"]);
     node.manager.start_links();
-    let own_reply = node.manager.local_hello().expect("an address");
+    let own_reply = local_hello(&*node.manager).expect("an address");
     node.receive_hello_reply(&node.link_at("db:1"), &own_reply).expect_err("it is this node");
 
     node.tick_after(5_000);

@@ -6,7 +6,7 @@ use super::{OWN, START, TestNode, durable_hello_from};
 use crate::base::types::{ClusterId, NodeId};
 use crate::command::operation::Operation;
 use crate::peers::handshake::accept_hello;
-use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::handshake::own_hello::local_hello;
 use crate::peers::messages::hello::{Hello, HelloRecipient};
 
 const SHOP: ClusterId = 20;
@@ -14,7 +14,7 @@ const TEST: ClusterId = 10;
 
 impl TestNode {
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.manager.local_hello().expect("a HELLO").cluster_id
+        local_hello(&*self.manager).expect("a HELLO").cluster_id
     }
 
     fn accepts(&self, hello: &Hello) -> bool {

@@ -130,7 +130,7 @@ pub fn check_batch_is_stored(store: &KeyValueStore, batch: &[u8], missing_values
 /// Checks that a restart right after a handshake would find the members and bans that it brought.
 pub fn check_members_are_saved(node: &Node) {
     let Some(disk) = &node.machine.disk else { return };
-    let members = node.manager.member_list().lock().expect("the lock is not poisoned").to_saved();
+    let members = node.manager.table().members.lock().expect("the lock is not poisoned").to_saved();
     let saved = &disk.lock_membership().list;
 
     assert_eq!(saved.bans, members.bans, "{} has not saved its bans", node.id());

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kvstore::internals::peers::PeerHandler;
+use kvstore::internals::peers::local_hello;
 
 use super::{A, B};
 use crate::eventual::clients::KEYS;
@@ -106,6 +106,6 @@ fn has_one_id(cluster: &Cluster) -> bool {
 }
 
 fn cluster_ids(cluster: &Cluster) -> BTreeSet<Option<u64>> {
-    let hellos = cluster.nodes.iter().map(|node| node.manager.local_hello().expect("a HELLO"));
+    let hellos = cluster.nodes.iter().map(|node| local_hello(&*node.manager).expect("a HELLO"));
     hellos.map(|hello| hello.cluster_id).collect()
 }

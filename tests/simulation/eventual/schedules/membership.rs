@@ -5,7 +5,7 @@
 //! these apart in the handshake, before any record is sent.
 
 use kvstore::internals::base::NodeId;
-use kvstore::internals::peers::{Hello, PeerHandler, PeerState, accept_hello};
+use kvstore::internals::peers::{Hello, PeerState, accept_hello, local_hello};
 use kvstore::internals::store::KeyValueStore;
 
 use super::{A, B, C, D};
@@ -138,7 +138,7 @@ pub fn a_silent_in_memory_member_brings_no_deleted_key_back(cluster: &mut Cluste
 /// Hands `node` a handshake from a made-up node `id`, which cannot be dialed back.
 fn send_hello(node: &Node, id: NodeId, storage: Storage) -> Result<(), String> {
     let hello = Hello {
-        cluster: node.manager.local_hello().expect("the node has an address").cluster,
+        cluster: local_hello(&*node.manager).expect("the node has an address").cluster,
         node_id: id,
         run_id: id,
         is_durable: matches!(storage, Durable),
