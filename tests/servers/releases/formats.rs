@@ -9,6 +9,7 @@ use kvstore::Configuration;
 use kvstore::client::Response;
 use kvstore::node::ConnectionState;
 
+use crate::common::disk::expect_refusal;
 use crate::common::network::Network;
 use crate::common::{Node, Server, binary, client, open_node, poll, repository};
 use crate::tools::inspect::listing::{inspect, replay};
@@ -16,7 +17,7 @@ use crate::tools::inspect::listing::{inspect, replay};
 /// Keys and their values.
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-const FORMATS: [&str; 11] = [
+const FORMATS: [&str; 12] = [
     "format-1",
     "format-2",
     "format-2-040385f",
@@ -28,6 +29,7 @@ const FORMATS: [&str; 11] = [
     "format-2-a65cad4",
     "format-2-bff6802",
     "format-2-027f345",
+    "format-2-1a9f731",
 ];
 
 /// Each directory of eventual mode, and the file that lists what it must contain.
@@ -76,12 +78,30 @@ fn a_directory_with_a_cluster_id_and_a_stopped_member_opens_with_all_data() {
     assert_eq!(contents, read_expected_contents("cluster-id", "member.json"));
 }
 
+/// A release that no longer understood the headers or the file `recent` would still find all data
+/// in the intact sample, so this damages it.
+#[test]
+fn the_headers_and_the_witness_of_an_earlier_release_still_reveal_a_loss() {
+    let sample = format_folder("format-2-1a9f731").join("one-node");
+
+    let copy = Node::copy_of(&sample);
+    fs::remove_file(copy.directory().join("segments")).unwrap();
+    expect_refusal(&copy.directory(), &[], "segments is missing");
+
+    let copy = Node::copy_of(&sample);
+    let log_path = copy.directory().join("0000000002.log");
+    let mut log = fs::read(&log_path).unwrap();
+    *log.last_mut().unwrap() ^= 1;
+    fs::write(&log_path, log).unwrap();
+    expect_refusal(&copy.directory(), &[], "0000000002.log is corrupt");
+}
+
 /// The cluster runs in its own network namespace, where the addresses stored in the directories
 /// reach its nodes.
 #[test]
 fn raft_clusters_of_earlier_releases_open_with_all_data() {
     // Each format, and the first of the three consecutive ports that its directories name.
-    const CLUSTERS: [(&str, u16); 10] = [
+    const CLUSTERS: [(&str, u16); 11] = [
         ("format-2", 7310),
         ("format-2-040385f", 7510),
         ("format-2-bb227d6", 7610),
@@ -92,6 +112,7 @@ fn raft_clusters_of_earlier_releases_open_with_all_data() {
         ("format-2-a65cad4", 8210),
         ("format-2-bff6802", 8310),
         ("format-2-027f345", 8410),
+        ("format-2-1a9f731", 8810),
     ];
 
     for (format, first_port) in CLUSTERS {
