@@ -1,5 +1,6 @@
 //! Tests of the behaviour that every system must share.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -91,7 +92,7 @@ fn a_shutdown_ends_a_read_that_is_waiting() {
     server.shutdown(Shutdown::Both).unwrap();
 
     let received = results.recv_timeout(Duration::from_secs(60)).expect("the read ends");
-    assert!(matches!(received, None | Some(0)));
+    assert_matches!(received, None | Some(0));
 }
 
 #[test]

@@ -348,6 +348,8 @@ impl ForwardReply {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::error::{Code, Refusal};
     use crate::command::operation::{Mutation, Operation};
@@ -437,17 +439,17 @@ mod tests {
         let in_flight = enqueue(&queue, &write(b"b", 1));
         let replied = enqueue(&queue, &write(b"c", 1));
 
-        assert!(matches!(queue.cancel(&queued), LeaderOutcome::NotAccepted));
+        assert_matches!(queue.cancel(&queued), LeaderOutcome::NotAccepted);
 
         let batch = next_batch(&queue);
-        assert!(matches!(queue.cancel(&in_flight), LeaderOutcome::Unknown));
+        assert_matches!(queue.cancel(&in_flight), LeaderOutcome::Unknown);
         let PeerRequest::Forward { proposals, .. } = batch.request() else {
             panic!("expected PEER FORWARD");
         };
         assert_eq!(proposals.len(), 2 * (5 + 31), "two of the three writes are sent");
 
         batch.handle_reply(appended_reply(2)).expect("valid reply");
-        assert!(matches!(queue.cancel(&replied), LeaderOutcome::Appended { .. }));
+        assert_matches!(queue.cancel(&replied), LeaderOutcome::Appended { .. });
     }
 
     #[test]
@@ -459,8 +461,8 @@ mod tests {
         drop(next_batch(&queue));
         let queued = enqueue(&queue, &write(b"b", 2));
 
-        assert!(matches!(outcome(&in_flight_write), Some(LeaderOutcome::Unknown)));
-        assert!(matches!(outcome(&in_flight_read), Some(LeaderOutcome::Unknown)));
+        assert_matches!(outcome(&in_flight_write), Some(LeaderOutcome::Unknown));
+        assert_matches!(outcome(&in_flight_read), Some(LeaderOutcome::Unknown));
         assert!(outcome(&queued).is_none());
         assert!(queue.has_requests());
     }
@@ -480,8 +482,8 @@ mod tests {
         assert_eq!(first, EntryId { index: 7, term: 2 });
         assert_eq!(last, first);
         assert_eq!(result, OpResult::Ok);
-        assert!(matches!(outcome(&read), Some(LeaderOutcome::NotAccepted)));
-        assert!(matches!(outcome(&second_write), Some(LeaderOutcome::NotAccepted)));
+        assert_matches!(outcome(&read), Some(LeaderOutcome::NotAccepted));
+        assert_matches!(outcome(&second_write), Some(LeaderOutcome::NotAccepted));
     }
 
     #[test]
@@ -512,7 +514,7 @@ mod tests {
         assert!(next_batch(&queue).handle_reply(appended_reply(3)).is_err());
 
         for completion in &completions {
-            assert!(matches!(outcome(completion), Some(LeaderOutcome::Unknown)));
+            assert_matches!(outcome(completion), Some(LeaderOutcome::Unknown));
         }
     }
 
@@ -528,7 +530,7 @@ mod tests {
 
             assert!(next_batch(&queue).handle_reply(PeerReply::Error(refusal)).is_err());
 
-            assert!(matches!(outcome(&completion), Some(LeaderOutcome::Unknown)));
+            assert_matches!(outcome(&completion), Some(LeaderOutcome::Unknown));
         }
     }
 
@@ -542,7 +544,7 @@ mod tests {
         queue.reject_all();
 
         for completion in &completions {
-            assert!(matches!(outcome(completion), Some(LeaderOutcome::NotAccepted)));
+            assert_matches!(outcome(completion), Some(LeaderOutcome::NotAccepted));
         }
         assert!(!queue.has_requests());
     }

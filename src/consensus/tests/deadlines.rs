@@ -3,6 +3,8 @@
 //! The driver reads the real clock, so these tests let real time pass. But the machine's speed does
 //! not decide the verdict: a test that has missed its moment starts again.
 
+use std::assert_matches;
+
 use super::clients::{TestClient, assert_fails_with, plain_set, write};
 use super::links::{TestLink, elect, follow_node_2, follower_of_node_2};
 use super::*;
@@ -90,19 +92,19 @@ fn a_write_that_has_waited_for_room_gets_a_whole_timeout_for_its_commit() {
 fn a_write_in_flight_at_its_deadline_learns_that_it_was_appended() {
     let outcome = forward_with_late_reply(|link| link.report_appended(2));
 
-    assert!(matches!(outcome, LeaderOutcome::Appended { .. }), "{outcome:?}");
+    assert_matches!(outcome, LeaderOutcome::Appended { .. });
 }
 
 #[test]
 fn a_write_in_flight_at_its_deadline_learns_that_it_was_declined() {
     let outcome = forward_with_late_reply(TestLink::decline);
 
-    assert!(matches!(outcome, LeaderOutcome::NotAccepted), "{outcome:?}");
+    assert_matches!(outcome, LeaderOutcome::NotAccepted);
 }
 
 #[test]
 fn a_write_in_flight_stays_in_doubt_if_no_reply_comes() {
     let outcome = forward_with_late_reply(|_| ());
 
-    assert!(matches!(outcome, LeaderOutcome::Unknown), "{outcome:?}");
+    assert_matches!(outcome, LeaderOutcome::Unknown);
 }

@@ -1,5 +1,6 @@
 //! The departure of a node, step by step.
 
+use std::assert_matches;
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
@@ -114,7 +115,7 @@ fn a_stopping_leader_appends_nothing_and_resigns() {
         assert_fails_with(result.map(|_| ()), "stopping: ask another node");
     }
     let reply = leader.request(2, forwarded_write()).expect("answered");
-    assert!(matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. })), "{reply:?}");
+    assert_matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. }));
 
     assert_eq!(advance(&leader), Some(Duty::AwaitSuccessor));
 }
@@ -378,7 +379,7 @@ fn a_leader_that_removes_itself_answers_earlier_writes_refuses_later_ones_and_re
     assert!(ask_to_remove(&leader, OWN_ID));
     assert_fails_with(batch.write(&set_request(b"later")).map(|_| ()), "not stored");
     let reply = leader.request(2, forwarded_write()).expect("answered");
-    assert!(matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. })), "{reply:?}");
+    assert_matches!(reply, PeerReply::Forward(ForwardReply { appended: None, .. }));
 
     for link in &mut links {
         link.accept_append();

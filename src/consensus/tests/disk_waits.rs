@@ -4,6 +4,8 @@
 //! Killing a process does not lose the page cache, so tests with real servers cannot notice a
 //! missing fsync. Each test here takes one message from the node, and cuts the power at once.
 
+use std::assert_matches;
+
 use super::clients::{finish, set_request, write};
 use super::links::{FOLLOWER_TERM, elected_leader, follower_of_node_2};
 use super::*;
@@ -136,7 +138,7 @@ fn a_candidate_has_its_own_vote_on_disk_before_it_asks_for_others() {
 
     let request = link.receive();
 
-    assert!(matches!(request, PeerRequest::Vote(RequestVote { kind: VoteKind::Vote, .. })));
+    assert_matches!(request, PeerRequest::Vote(RequestVote { kind: VoteKind::Vote, .. }));
     for state in states_after_power_loss(&disk) {
         assert_eq!(state.voted_for, Some(OWN_ID));
     }
@@ -174,7 +176,7 @@ fn a_term_is_on_disk_before_the_reply_to_a_forwarded_request_reveals_it() {
     let request = PeerRequest::Forward { wants_read: true, proposals: Vec::new() };
     let reply = node.request(3, request).expect("the node replies");
 
-    assert!(matches!(reply, PeerReply::Forward(reply) if reply.term == LATER_TERM));
+    assert_matches!(reply, PeerReply::Forward(reply) if reply.term == LATER_TERM);
     for state in states_after_power_loss(&disk) {
         assert_eq!(state.term, LATER_TERM);
     }

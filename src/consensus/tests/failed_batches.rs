@@ -4,6 +4,8 @@
 //! effect without the first, or before it. And the batch's error could tell the client that a write
 //! was not stored although it was.
 
+use std::assert_matches;
+
 use super::clients::{
     TestClient, plain_set, prepare_linearizable_read, script_call, serve_clients, set_request,
     write,
@@ -22,7 +24,7 @@ const SCRIPT: &str = "return redis.call('INCR', 'later')";
 /// Receives a forwarded write, and breaks the connection before the reply.
 fn lose_next_write(link: &mut TestLink) {
     let request = link.receive();
-    assert!(matches!(request, PeerRequest::Forward { wants_read: false, .. }), "{request:?}");
+    assert_matches!(request, PeerRequest::Forward { wants_read: false, .. });
     link.break_and_reconnect();
 }
 

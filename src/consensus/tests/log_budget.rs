@@ -1,5 +1,7 @@
 //! How much of its log a node keeps in memory.
 
+use std::assert_matches;
+
 use super::clients::write;
 use super::links::{TestLink, commit_all, elected_leader};
 use super::*;
@@ -100,5 +102,5 @@ fn a_command_in_the_log_has_no_spare_capacity() {
     let entry = leader.consensus.driver.change_replica(|replica| replica.propose(command));
 
     let payload = &entry.expect("the node is the leader").payload;
-    assert!(matches!(payload, Payload::Command(command) if command.capacity() == 0));
+    assert_matches!(payload, Payload::Command(command) if command.capacity() == 0);
 }

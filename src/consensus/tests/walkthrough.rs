@@ -8,6 +8,7 @@
 //! cargo test --lib walkthrough -- --nocapture
 //! ```
 
+use std::assert_matches;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 
@@ -100,7 +101,7 @@ fn read_on_the_follower(node: &TestNode, link_to_2: &mut TestLink, client: &Clie
 
     println!("\nThe client tries again. Node 1 is a follower now, and does not read yet.");
     client.send(&[Request::Get]);
-    assert!(matches!(link_to_2.receive(), PeerRequest::Forward { wants_read: true, .. }));
+    assert_matches!(link_to_2.receive(), PeerRequest::Forward { wants_read: true, .. });
 
     println!("Node 1 asks node 2 for a read index, and gets index 6 and a read round.");
     link_to_2.reply_with_read_index(round, 6);
@@ -124,7 +125,7 @@ fn write_on_the_follower(node: &TestNode, link_to_2: &mut TestLink, client: &Cli
 
     println!("\nA follower forwards a write, and then waits for the same thing as a leader.");
     client.send(&[Request::Set("Eve")]);
-    assert!(matches!(link_to_2.receive(), PeerRequest::Forward { wants_read: false, .. }));
+    assert_matches!(link_to_2.receive(), PeerRequest::Forward { wants_read: false, .. });
 
     println!("Node 2 replies that it has appended the write as entry 7.");
     link_to_2.reply(PeerReply::Forward(ForwardReply {

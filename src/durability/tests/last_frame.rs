@@ -1,6 +1,8 @@
 //! The witness for the last frame reveals damage, and stops no intact directory from starting.
 //! [`super::power_loss`] cuts the power while it is written.
 
+use std::assert_matches;
+
 use super::full_disk::almost_no_space;
 use super::*;
 use crate::durability::last_frame::LastFrameWitness;
@@ -80,7 +82,7 @@ fn the_last_frame_before_a_full_disk_gets_its_witness() {
 
     let mut damaged = driver.disk.contents(FIRST_LOG);
     damaged[acknowledged_len - 1] ^= 1;
-    assert!(matches!(recover_with_log(&driver.disk, &damaged), Err(Error::Corrupt(_))));
+    assert_matches!(recover_with_log(&driver.disk, &damaged), Err(Error::Corrupt(_)));
 }
 
 #[test]

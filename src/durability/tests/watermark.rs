@@ -4,6 +4,8 @@
 //! between names the old log, which the compaction is about to remove. And whichever log it names,
 //! the old one can disappear while the manifest is being put together.
 
+use std::assert_matches;
+
 use super::*;
 use crate::durability::files::publish;
 use crate::durability::inspection::inspect;
@@ -114,7 +116,7 @@ fn an_old_copy_is_noticed_although_it_has_a_snapshot() {
     copy.insert(MANIFEST_FILE.into(), driver.disk.contents(MANIFEST_FILE));
 
     let copy = ModelDisk::with_contents(&copy);
-    assert!(matches!(recover_watermark(&copy), Err(Error::Corrupt(_))));
+    assert_matches!(recover_watermark(&copy), Err(Error::Corrupt(_)));
 
     remove_length_lines(&copy);
     assert_eq!(recover_watermark(&copy).unwrap(), 0);

@@ -1,5 +1,7 @@
 //! The checksums and the opening, without a network.
 
+use std::assert_matches;
+
 use super::opening::{Opening, open};
 use super::*;
 use crate::base::passwords::Passwords;
@@ -154,7 +156,7 @@ fn the_responder_picks_the_highest_common_version_or_refuses() {
     };
 
     let reply = meet(b"3", b"9").expect("version 3 is common").reply();
-    assert!(matches!(reply, OpResult::List(parts) if parts[0] == OpResult::Integer(3)));
+    assert_matches!(reply, OpResult::List(parts) if parts[0] == OpResult::Integer(3));
 
     for result in [meet(b"1", b"2"), meet(b"4", b"9")] {
         let error = result.err().expect("no version is common");

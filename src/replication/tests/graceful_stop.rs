@@ -4,6 +4,7 @@
 //! the stop gave up too early, all keys would be lost. Each test plays the link's thread, and lets
 //! the stopping thread look at the link between two of its steps.
 
+use std::assert_matches;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ impl SeedLink {
 
     fn dial(&mut self) {
         self.now_ms += REDIAL_MS;
-        assert!(matches!(self.dialer.next(self.now_ms), Step::Connect(_)));
+        assert_matches!(self.dialer.next(self.now_ms), Step::Connect(_));
     }
 
     fn fail(&mut self, kind: ErrorKind) {

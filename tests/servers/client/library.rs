@@ -4,6 +4,7 @@
 //! - The settings of the builder, or of a URL, apply to every connection.
 //! - The type of an error tells a program what has happened.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;
@@ -33,7 +34,7 @@ fn put_get_and_delete_accept_any_bytes() -> Result<()> {
 
     // Only the length of a key is limited.
     let result = client.put([b'k'; KEY_BYTES_MAX + 1], "v");
-    assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
+    assert_matches!(result, Err(Error::Refused(_)));
     assert_eq!(client.request(&[b"DBSIZE"])?, Response::Integer(1));
     Ok(())
 }
@@ -128,7 +129,7 @@ fn a_typed_method_is_not_queued_in_a_transaction() -> Result<()> {
     let replies = client.command(["EXEC"])?;
 
     for result in typed_results {
-        assert!(matches!(result, Err(Error::Usage(_))), "{result:?}");
+        assert_matches!(result, Err(Error::Usage(_)));
     }
     assert_eq!(replies, Response::Array(vec![Response::Integer(1)]));
     Ok(())
@@ -190,7 +191,7 @@ fn a_raw_request_returns_an_error_reply_as_a_response() -> Result<()> {
 
     let reply = client.request(&[b"JUMP"])?;
 
-    assert!(matches!(reply, Response::Error(..)), "{reply:?}");
+    assert_matches!(reply, Response::Error(..));
     Ok(())
 }
 

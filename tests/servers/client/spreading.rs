@@ -1,5 +1,6 @@
 //! `ClientBuilder::spread` and `--spread` share many clients evenly among the servers that run.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore::client::{Client, ClientBuilder};
@@ -58,7 +59,7 @@ fn a_command_for_one_server_reaches_only_the_first() {
         for request in ["SHUTDOWN", "CONFIG GET maxmemory", "PARTITION *", "HEAL *"] {
             let error = client.command(request.split(' ')).unwrap_err();
 
-            assert!(matches!(error, Error::Unreachable(_)), "{error:?}");
+            assert_matches!(error, Error::Unreachable(_));
             let first = first.address();
             let refusal = format!("…not sent…using {address}, and not {first}. Name only the…");
             assert_like(error.to_string(), refusal);

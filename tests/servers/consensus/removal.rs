@@ -3,6 +3,8 @@
 //! A dead voter still counts when the majority is computed. So an operator has to remove it, or the
 //! cluster survives fewer further failures than its size suggests.
 
+use std::assert_matches;
+
 use kvstore::client::Response;
 
 use crate::common::{
@@ -118,7 +120,7 @@ fn a_removed_leader_owns_no_hash_slots() {
     let last = &cluster[(leader + 2) % 3];
 
     let reply = client(last).request(&split_byte_args("CLUSTER SHARDS")).expect("get a reply");
-    assert!(matches!(&reply, Response::Array(shards) if shards.len() == 1), "{reply:?}");
+    assert_matches!(&reply, Response::Array(shards) if shards.len() == 1);
 }
 
 /// Sends `PEER FORGET` to any available node, and returns the reply.

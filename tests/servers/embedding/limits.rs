@@ -1,5 +1,6 @@
 //! Requests beyond a limit are refused, and none overflows.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kvstore::command::operation::{Action, Mutation, OpResult, Operation};
@@ -90,7 +91,7 @@ fn a_client_without_an_address_is_told_so() {
     for connect in [Client::connect_any, Client::connect_spread] {
         let error = connect(Vec::new(), None, WAIT_TIMEOUT).unwrap_err();
 
-        assert!(matches!(error, Error::Unreachable(_)), "{error:?}");
+        assert_matches!(error, Error::Unreachable(_));
         assert_has(error.to_string(), "needs the address of at least one server");
     }
 }

@@ -1,5 +1,6 @@
 //! Nodes prove to each other that they know the password, and never send it.
 
+use std::assert_matches;
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex, mpsc};
@@ -83,7 +84,7 @@ fn a_dialer_that_does_not_prove_the_password_gets_one_error_and_nothing_else() {
     for request in others.into_iter().chain([hello]) {
         let mut dialer = FakePeer::connect(&a);
         let meeting = dialer.ask("MEET 3 3 nonce 1");
-        assert!(matches!(meeting, Response::Array(_)), "{meeting:?}");
+        assert_matches!(meeting, Response::Array(_));
 
         dialer.connection.send(request.repeat(2));
 

@@ -1,5 +1,6 @@
 //! Evaluating requests on the leader of a single-node cluster.
 
+use std::assert_matches;
 use std::collections::HashMap;
 
 use super::*;
@@ -439,7 +440,7 @@ fn a_request_whose_writes_grow_too_large_changes_nothing() {
 
     let proposed = leader.propose(&request_of(&[PUT_1, put_large, append]));
 
-    assert!(matches!(proposed.result, OpResult::Error(_)));
+    assert_matches!(proposed.result, OpResult::Error(_));
     assert_eq!(leader.unapplied_write(), None);
 }
 
