@@ -38,7 +38,7 @@ compile_judge() {
     trap 'rm -rf "$build_dir"' EXIT
 
     rustc --edition 2024 -C opt-level=1 --out-dir "$build_dir" "$root/tests/exercises/judge.rs" ||
-        cannot_run "it failed to compile. It needs Rust 1.89 or later, a C linker and room on the disk"
+        cannot_run "it failed to compile. It needs Rust 1.100 or later, a C linker and room on the disk"
     mv -f "$build_dir/judge" "$judge" || cannot_run "failed to replace $judge"
     rm -rf "$build_dir"
 }

@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        rust: ${{ fromJSON(github.event_name == 'schedule' && '["1.95.0", "stable"]' || '["1.95.0"]') }}
+        rust: ${{ fromJSON(github.event_name == 'schedule' && '["1.100.1", "stable"]' || '["1.100.1"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     env:
@@ -63,7 +63,7 @@ jobs:
     timeout-minutes: ${{ matrix.step && 300 || 90 }}
     container:
       # The tests are written for the versions of the Redis tools in Debian 12.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests create network namespaces and cut the links between them.
       options: --privileged
     steps:
@@ -77,6 +77,9 @@ jobs:
       # When .ci/bare clones the checkout, Git checks the owner of this path instead.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE/.git"
       - run: rustup component add rustfmt clippy
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: actions/cache@v5
         with:
           # The image sets CARGO_HOME to /usr/local/cargo.
@@ -100,7 +103,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
       # With CI=true, a test fails if it has to skip a check, and some checks need Linux.
       - run: env -u CI cargo test --locked --no-fail-fast
 
@@ -113,7 +116,7 @@ jobs:
         shell: bash
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
       - run: cargo build --locked --bins --examples
       - run: rustc --edition 2024 --out-dir target tests/exercises/judge.rs
       - run: "cargo test --locked --lib -- platform:: server::transport::"

@@ -26,7 +26,7 @@ require_working_compiler() {
     # Like the stores, this program has a let chain, which an old compiler rejects.
     local probe='fn main() { if let Some(_) = Some(1) && true {} }'
     if ! rustc --edition 2024 -o "$1/probe" - <<<"$probe" 2>/dev/null; then
-        echo "The check needs Rust 1.89 or later, a C linker, and room on the disk." >&2
+        echo "The check needs Rust 1.100 or later, a C linker, and room on the disk." >&2
         exit 2
     fi
 }

@@ -28,10 +28,9 @@ pub fn client_script(name: &str) -> PathBuf {
     repository().join("tests/common/clients").join(name)
 }
 
-/// Returns the Node.js interpreter. `.ci/run` installs one only if the system's is too old.
+/// Returns the Node.js interpreter.
 pub fn node_js() -> PathBuf {
-    let installed = clients_folder().join("node_modules/node/bin/node");
-    if installed.exists() { installed } else { "node".into() }
+    "node".into()
 }
 
 /// Returns the Python interpreter of the virtual environment that `.ci/run` creates.
