@@ -4,7 +4,7 @@
 //! says `live`, and nothing would remind the operator of the blocked port. The follower therefore
 //! counts the leader as *undialable*, until a call of its own gets through.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 
@@ -24,17 +24,21 @@ pub(super) struct CallBacks {
 }
 
 impl CallBacks {
-    /// Counts a tick, and returns the links whose peers this node should call.
-    pub(super) fn tick(&self, driver: &Driver, links: &Links) -> Vec<Arc<PeerHandle>> {
+    /// Counts a tick, and returns the peers that this node should call, with their addresses.
+    pub(super) fn tick(&self, driver: &Driver, links: &Links) -> BTreeMap<NodeId, String> {
         // A firewall that drops packets closes no connection, so an open one proves nothing.
         let heard = links.inbound().tick_silence(SILENT_TICKS_MAX);
 
-        let mut due = links.handles();
-        due.retain(|link| {
-            let Some(id) = link.connected_id() else { return false };
+        let mut due: BTreeMap<NodeId, String> = BTreeMap::new();
+        for link in links.handles() {
+            let Some(id) = link.connected_id() else { continue };
             let is_follower = driver.inspect_replica(|replica| replica.is_recently_active(id));
-            (is_follower && !heard.contains(&id)) || lock(&self.undialable).contains(&id)
-        });
+            let is_silent_follower = is_follower && !heard.contains(&id);
+
+            if is_silent_follower || lock(&self.undialable).contains(&id) {
+                due.insert(id, link.address());
+            }
+        }
         due
     }
 
