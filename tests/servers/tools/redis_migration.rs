@@ -207,16 +207,22 @@ fn a_key_that_redis_refuses_does_not_count_as_replaced() {
     restore(redis.port, &requests).expect(1, "", "keys written: 0 (replaced: 0)…");
 }
 
+/// Redis closes the connection at either limit, and says why only at the first.
 #[test]
-fn a_restore_names_a_value_that_exceeds_a_limit_of_redis() {
+fn a_value_beyond_a_limit_of_redis_fails_the_restore_until_the_limit_is_raised() {
     require!(have_redis());
     let request = encode_request(&[b"SET", b"large", &vec![b'v'; 2 * MIB]]);
 
     for limit in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         let redis = Redis::start(&[&format!("--{limit}"), "1mb"]);
+        let mut connection = RawConnection::connect(redis.port);
 
-        let message = format!("…'large'…: Redis accepts…{limit}…");
-        restore(redis.port, &request).expect(1, "", &message);
+        restore(redis.port, &request).expect(1, "", "keys written: 0 …Error: …");
+        connection.check("EXISTS large -> :0");
+
+        connection.check(&format!("CONFIG SET {limit} 8mb -> +OK"));
+        restore(redis.port, &request).expect(0, "", "keys written: 1 …");
+        connection.check(&format!("STRLEN large -> :{}", 2 * MIB));
     }
 }
 
