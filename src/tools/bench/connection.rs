@@ -10,13 +10,10 @@ use std::time::{Duration, Instant};
 
 use super::requests::RequestKind;
 use crate::base::error::{Error, Result};
-use crate::base::limits::escape_message;
+use crate::base::limits::{escape_message, escape_text};
 use crate::client::Client;
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
-
-/// How much of an unexpected value is quoted in the error message.
-const QUOTED_BYTES_MAX: usize = 60;
 
 /// A pipeline of requests that has been sent, but whose replies have not all arrived.
 #[derive(Clone, Copy)]
@@ -153,7 +150,7 @@ impl LoadConnection {
             return Error::Fatal(format!("{address} refused a request: {reason}"));
         }
 
-        let quoted = escape_message(&line[..line.len().min(QUOTED_BYTES_MAX)]);
+        let quoted = escape_text(line);
         Error::Fatal(format!(
             "{address} returned a value that the benchmark did not write: {quoted}; make sure that \
              no other client writes to the keys that begin with bench:"

@@ -21,10 +21,11 @@ use std::io::{BufRead, Read};
 use std::mem;
 
 use super::input::InputError;
+use crate::base::limits::escape_text;
 use crate::base::passwords::REDACTED;
 use crate::client::session::OwnedRequest;
 use crate::command::{is_secret_command, parse_unsigned, redact_command};
-use crate::tools::backup::{BackupFault, quote};
+use crate::tools::backup::BackupFault;
 
 const CRLF: &[u8] = b"\r\n";
 
@@ -100,9 +101,9 @@ impl<'a, R: BufRead> RequestReader<'a, R> {
         args.push(text);
 
         if !self.request.is_empty() && is_secret_command(&args) {
-            return quote(REDACTED.as_bytes());
+            return format!("'{REDACTED}'");
         }
-        quote(&redact_command(text))
+        format!("'{}'", escape_text(redact_command(text)))
     }
 
     /// Returns the number in the current `line`, which begins with `*` or `$`.
