@@ -80,6 +80,31 @@ fn batches_have_the_results_of_single_lines_in_redis() {
     compare_with_single_lines(redis.port, &["SET"]);
 }
 
+/// The random scripts seldom have such a line where a batch would include it. The mock accepts
+/// anything, so the client itself has to keep the line out of the `MSET`.
+#[test]
+fn a_batch_ends_before_a_line_that_may_fail_on_its_own() {
+    let sets = put_lines(30).replace("PUT", "SET").replace("a value", "value");
+
+    for (run, line) in [
+        (&sets, "SET k #"),
+        (&sets, "SET k two words"),
+        (&sets, "PUT k is unknown to Redis"),
+        (&put_lines(30), "PUT '' value"),
+        (&put_lines(30), "PUT # value"),
+    ] {
+        let (port, commands) = start_mock_with_reply_to_mset("+OK\r\n");
+
+        let output = run_file(port, &format!("{run}{line}\n"));
+
+        // Either the client has refused the line, or it has sent the line after the batch.
+        let commands = commands.lock().unwrap();
+        let is_sent_alone = commands.len() == 22;
+        assert_eq!(commands[20], "MSET", "{line}");
+        assert!(output.code == Some(1) || is_sent_alone, "{line}: {commands:?}");
+    }
+}
+
 #[test]
 fn a_file_of_lines_shares_its_fsyncs() {
     const LINE_COUNT: usize = 5_000;
