@@ -3,8 +3,10 @@
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
+use std::thread;
 
 use super::full_disk::almost_no_space;
+use super::log_user::{LogUser, Role};
 use super::*;
 use crate::durability::compactor::Compactor;
 use crate::durability::inspection::total_segment_bytes;
@@ -124,6 +126,88 @@ fn a_log_is_not_intact_after_an_fsync_has_found_no_space() {
     assert_eq!(driver.log.backlog_bytes(), None);
 }
 
+#[test]
+fn a_log_is_not_intact_after_any_other_error_of_a_write() {
+    let mut driver = Driver::new(FsyncPolicy::Everysec);
+    driver.put("key", &[1]);
+
+    driver.disk.fail_once_after(0, ErrorKind::Other);
+    driver.persist().expect_err("the write fails");
+
+    assert_eq!(driver.log.backlog_bytes(), None);
+}
+
+/// The fsync may have discarded a frame, and the next one would report success all the same.
+#[test]
+fn a_log_does_not_resume_if_an_fsync_from_before_the_full_disk_fails() {
+    let mut driver = Driver::new(FsyncPolicy::Everysec);
+    driver.put("first", &[1]);
+    driver.disk.set_faults(Faults { fsync_hangs: true, ..Faults::default() });
+    let log = Arc::clone(&driver.log);
+    let fsync = thread::spawn(move || log.fsync());
+    while driver.log.stats.fsyncs.load(Ordering::Relaxed) == 0 {
+        thread::yield_now();
+    }
+
+    driver.disk.set_faults(Faults { fsync_hangs: true, ..almost_no_space() });
+    driver.put("second", &[2; 50]);
+    driver.persist().expect_err("the disk is full");
+    assert!(driver.log.backlog_bytes().is_some());
+
+    driver.disk.set_faults(Faults { fsync_fails: true, ..Faults::default() });
+    fsync.join().unwrap().expect_err("the fsync fails");
+    driver.disk.set_faults(Faults::default());
+    driver.log.resume_if_intact().unwrap();
+
+    assert!(driver.log.is_read_only());
+}
+
+/// A Raft log can fail after its frame is whole, while it maintains its preallocated zeros.
+#[test]
+fn a_log_never_repeats_a_frame_that_it_has_written_whole() {
+    for operation in 0..5 {
+        let disk = ModelDisk::default();
+        let node = LogUser::start(&disk, Role::Raft).unwrap();
+        node.write_frames(1).unwrap();
+        disk.fail_once_after(operation, ErrorKind::StorageFull);
+        disk.fail_once_after(operation + 1, ErrorKind::StorageFull);
+        let _ = node.write_frames(1);
+
+        disk.cancel_failures();
+        node.log.resume_if_intact().unwrap();
+
+        assert!(node.log.stats.frames.load(Ordering::Relaxed) <= 2, "operation {operation}");
+    }
+}
+
+/// The snapshot takes the records out of the buffer, and then fails. A restart may lose them.
+#[test]
+fn a_key_stays_in_doubt_after_its_record_has_been_discarded() {
+    let mut driver = log_with_backlog();
+    driver.log.set_intact(None);
+    driver.delete("other2");
+
+    driver.disk.set_faults(almost_no_space());
+    driver.compact().expect_err("the snapshot does not fit");
+
+    assert_eq!(driver.log.is_any_in_doubt(&[b"other2"]), Some(true));
+}
+
+/// A failed rotation has left an empty log behind, so the files still have their expected size.
+#[test]
+fn a_log_is_not_intact_after_the_loss_of_a_segment_without_frames() {
+    let mut driver = Driver::new(FsyncPolicy::Always);
+    driver.log.create_segment(driver.log.reserve_numbers()).unwrap();
+    driver.disk.set_faults(almost_no_space());
+    driver.put("key", &[1]);
+    driver.persist().expect_err("the disk is full");
+
+    driver.disk.remove(FIRST_LOG).unwrap();
+    Compactor::new(Arc::clone(&driver.log), Arc::clone(&driver.store), None).check_files();
+
+    assert_eq!(driver.log.backlog_bytes(), None);
+}
+
 /// An operator makes room by removing a log.
 #[test]
 fn a_log_is_not_intact_after_the_loss_of_a_file() {
@@ -149,6 +233,23 @@ fn a_node_that_starts_on_a_full_disk_resumes_without_a_snapshot() {
     log.fsync().unwrap();
 
     assert_survives_power_losses(&disk, 20, &live_values(&store));
+}
+
+/// A crash has left a log without its header. Before a newer log with frames, it would be corrupt.
+#[test]
+fn a_node_that_starts_on_a_full_disk_removes_an_unfinished_log_when_it_resumes() {
+    let mut files = ExampleLog::new(FsyncPolicy::Everysec).driver.disk.all_contents();
+    files.insert(log_name(2), Vec::new());
+    let disk = ModelDisk::with_contents(&files);
+    disk.set_faults(almost_no_space());
+    let (store, log) = open(&disk, &configuration(FsyncPolicy::Everysec)).unwrap();
+
+    disk.set_faults(Faults::default());
+    log.resume_if_intact().unwrap();
+    put(&store, &log, 7, "after", 1);
+    log.fsync().unwrap();
+
+    assert_survives_power_losses(&disk, 5, &live_values(&store));
 }
 
 /// The recovered records may be in the page cache only, and a new segment would vouch for them.
