@@ -10,7 +10,7 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use super::files::{FileLayer, LOCK_FILE, temporary_name};
+use super::files::{FileLayer, TEST_WRITE_FILE, temporary_name};
 use super::inspection::is_unfinished_segment;
 use super::manifest::{self, MANIFEST_FILE};
 use super::node_file::NODE_FILE;
@@ -30,7 +30,8 @@ pub(super) fn check_no_file_is_in_the_way(files: &dyn FileLayer) -> Result<()> {
 
     names.retain(|name| SegmentName::parse(name).is_some() || is_unfinished_segment(name));
     names.extend([MANIFEST_FILE, RECENT_FRAMES_FILE, RESERVE_FILE, SEEDS_FILE].map(String::from));
-    names.extend([MANIFEST_FILE, NODE_FILE, SEEDS_FILE, LOCK_FILE].map(temporary_name));
+    names.extend([MANIFEST_FILE, NODE_FILE, SEEDS_FILE].map(temporary_name));
+    names.push(TEST_WRITE_FILE.into());
 
     // Ask the file system for each name, because on macOS and Windows, `Recent` is `recent` too.
     for name in names {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::*;
 use crate::durability::compactor::Compactor;
+use crate::durability::files::TEST_WRITE_FILE;
 use crate::durability::outage::{FAILURES_BEFORE_RESUMING, Outage};
 use crate::durability::reserve::{self, RESERVE_FILE};
 
@@ -134,6 +135,37 @@ fn a_node_does_not_resume_in_the_space_of_a_removed_log() {
     assert!(!node.try_to_end_outage());
     assert!(node.try_to_end_outage(), "a snapshot fits now");
     node.assert_nothing_is_lost();
+}
+
+/// The test write before resuming can be as large as the reserve. If it stayed, it would keep the
+/// disk full, and the node would never see room for another one.
+#[test]
+fn a_crash_during_the_test_write_wastes_no_space() {
+    let node = FullNode::after_rounds(1);
+    let disk = &node.driver.disk;
+    set_free_bytes(disk, ROOM_FOR_LOG);
+    disk.reserve(TEST_WRITE_FILE, ROOM_FOR_LOG as u64).unwrap();
+
+    open(disk, &configuration(FsyncPolicy::Always)).unwrap();
+
+    assert!(!disk.all_contents().contains_key(TEST_WRITE_FILE));
+    assert_eq!(node.reserved_bytes(), RESERVED_BYTES);
+}
+
+/// Under a quota, only a write shows that there is no room. If the node took its reserve back
+/// before that, the other nodes on the disk could never use it for their snapshots.
+#[test]
+fn a_node_that_cannot_ask_for_the_free_space_takes_its_reserve_back_only_to_resume() {
+    let mut node = FullNode::after_rounds(2);
+
+    // With the reserve's own space, this is enough for the reserve, but not for the failed write.
+    let free_bytes = Some(VALUE.len() / 2);
+    node.driver.disk.set_faults(Faults { free_bytes, ..Faults::default() });
+
+    for _ in 0..2 * FAILURES_BEFORE_RESUMING {
+        assert!(!node.try_to_end_outage());
+        assert_eq!(node.reserved_bytes(), 0);
+    }
 }
 
 #[test]
