@@ -136,6 +136,25 @@ fn after_a_suspend_a_node_that_reaches_no_peer_refuses_only_what_depends_on_the_
     connection.check("GET session -> nil");
 }
 
+/// A stale read needs no leader, so only the node's own clock stands between it and the value.
+#[test]
+fn after_a_suspend_a_raft_node_that_reaches_no_peer_serves_no_value_that_may_have_expired() {
+    let Some(clock) = WrongClock::create(0) else { return };
+    let mut cluster =
+        RaftCluster::from_nodes([Node::raft(), Node::raft()].map(|node| clock.attach_to(node)));
+    let mut connection = cluster[0].connect();
+    connection.check("SET k v; SET session v EX 3600; READONLY -> +OK; +OK; +OK");
+    cluster.nodes[1].kill();
+    wait_until_lost(&cluster[0], cluster[1].port);
+
+    clock.set_ahead(DAY_MS);
+
+    for read in ["GET session", "MGET k session"] {
+        assert_like(connection.query(read), "-CLUSTERDOWN …after a suspend…");
+    }
+    connection.check("GET k; MGET k missing -> 'v'; ['v', nil]");
+}
+
 /// Each read is the first request after a suspend, and usually comes before a peer's clock.
 #[test]
 fn no_read_returns_a_value_that_has_expired_during_a_suspend() {
