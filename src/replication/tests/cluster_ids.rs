@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{OWN, START, TestNode, durable_hello_from};
+use crate::base::locks::lock;
 use crate::base::types::{ClusterId, NodeId};
 use crate::command::operation::Operation;
 use crate::peers::handshake::accept_hello;
@@ -106,6 +107,17 @@ fn members_of_each_other_take_the_smaller_id() {
         assert!(node.accepts(&hello_by_id(3, id_of_member)));
         assert_eq!(node.cluster_id(), Some(TEST));
     }
+}
+
+/// The file `seeds` still has the id if the operator has moved only the file `node` away.
+#[test]
+fn a_node_that_starts_without_members_gives_up_its_saved_id() {
+    let node = TestNode::on_disk(Box::new(|_| Ok(())));
+    lock(node.manager.cluster.members()).cluster_id = Some(SHOP);
+
+    node.manager.start_links();
+
+    assert!(node.accepts(&hello_by_seed(4, TEST)));
 }
 
 #[test]
