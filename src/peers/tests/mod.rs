@@ -1,5 +1,6 @@
 //! A fake node for the tests of this module.
 
+mod call_back;
 mod handshake;
 
 use std::sync::{Arc, Mutex};

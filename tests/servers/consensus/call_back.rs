@@ -54,6 +54,21 @@ fn a_single_follower_that_cannot_dial_its_leader_is_called_back() {
     assert_eq!(other.connect().info_number(UNDIALABLE), 0);
 }
 
+/// A call that reaches some node does not show that the leader's port is open again.
+#[test]
+fn a_follower_keeps_reporting_a_leader_whose_address_leads_to_another_node() {
+    let mut cluster = Cluster::start(None, Duration::ZERO);
+    cluster.leader.firewall.set(Rule::RejectNew);
+    cluster.followers[0].node.restart();
+    let [restarted, other] = &cluster.followers;
+    restarted.wait_until_serving();
+
+    cluster.leader.firewall.set(Rule::MisrouteNew { port: other.node.port });
+
+    wait_until("the follower calls twice", || cluster.leader.firewall.count_misrouted() >= 2);
+    assert_eq!(restarted.connect().info_number(UNDIALABLE), 1);
+}
+
 /// Only the leader's established links are left. Any other leader would reach no follower at all.
 #[test]
 fn if_all_ports_are_blocked_the_leader_keeps_serving_and_the_followers_are_not_ready() {
@@ -171,6 +186,8 @@ enum Rule {
     Accept,
     /// New connections are closed at once, and established ones keep working.
     RejectNew,
+    /// New connections lead to another port.
+    MisrouteNew { port: u16 },
     /// No byte passes on any connection, and none is closed.
     DropAll,
 }
@@ -186,6 +203,7 @@ struct FirewallState {
     rule: Rule,
     connections: Vec<TcpStream>,
     has_rejected: bool,
+    misrouted_count: usize,
 }
 
 impl Firewall {
@@ -195,10 +213,17 @@ impl Firewall {
 
         let port = listen(move |client| {
             let mut state = shared.lock().unwrap();
-            if state.rule == Rule::RejectNew {
-                state.has_rejected = true;
-                return;
-            }
+            let target: String = match state.rule {
+                Rule::Accept | Rule::DropAll => target.clone(),
+                Rule::RejectNew => {
+                    state.has_rejected = true;
+                    return;
+                }
+                Rule::MisrouteNew { port } => {
+                    state.misrouted_count += 1;
+                    format!("127.0.0.1:{port}")
+                }
+            };
             state.connections.push(client.try_clone().unwrap());
             drop(state);
 
@@ -223,6 +248,10 @@ impl Firewall {
 
     fn has_rejected(&self) -> bool {
         self.state.lock().unwrap().has_rejected
+    }
+
+    fn count_misrouted(&self) -> usize {
+        self.state.lock().unwrap().misrouted_count
     }
 }
 
