@@ -16,7 +16,7 @@ use crate::peers::members::entry::ListEntry;
 use crate::peers::messages::hello::{GossipedMember, Hello, HelloRecipient, Standing};
 use crate::replication::EventualLinkProtocol;
 use crate::replication::link::handle::LinkHandle;
-use crate::replication::presence::Unseen;
+use crate::replication::presence::{Unseen, nodes_with};
 
 /// The member that goes away, and its address.
 const ABSENT: NodeId = 3;
@@ -81,7 +81,8 @@ impl TestNode {
     /// Returns what an export or a flush could miss.
     fn unseen(&self) -> Option<Unseen> {
         let kinds = [Unseen::NewWrites, Unseen::AllData, Unseen::EarlierWrites];
-        kinds.into_iter().find(|kind| !self.manager.nodes_with(&[*kind]).is_empty())
+        let absent = self.manager.absent_nodes();
+        kinds.into_iter().find(|kind| !nodes_with(&absent, &[*kind]).is_empty())
     }
 
     /// Returns the reason that `/readyz` gives for missing data, or an empty string.
@@ -236,7 +237,7 @@ fn no_advice_names_a_member_that_is_reconnecting_or_connected_to_this_node() {
     node.tick_after(ONE_MINUTE_MS);
     let id = format_id(ABSENT);
     let is_named_by = || {
-        let export = node.manager.nodes_with(&[Unseen::NewWrites]).concat();
+        let export = nodes_with(&node.manager.absent_nodes(), &[Unseen::NewWrites]).concat();
         [export, node.manager.tombstone_advice()].map(|advice| advice.contains(&id))
     };
 
