@@ -4,9 +4,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use super::{START, TestNode, durable_hello_from, hello_from};
+use crate::base::error::{Cause, Error};
 use crate::base::locks::lock;
 use crate::base::types::NodeId;
 use crate::command::operation::Operation;
+use crate::peers::faults;
 use crate::peers::handshake::handler::PeerHandler;
 use crate::peers::handshake::own_hello::{local_hello, local_hello_with_gossip};
 use crate::peers::identity::format_id;
@@ -35,6 +37,9 @@ enum Event {
     SaysGoodbye,
     HangsUp,
     TimesOut,
+    /// This node runs `PARTITION`, and later `HEAL`.
+    IsCutOff,
+    ReportsFailedDisk,
     PortIsClosed,
     IsReplaced,
 }
@@ -47,12 +52,16 @@ impl TestNode {
 
     /// Lets a real dialer publish that the link to `address` has failed with this error.
     fn fail_link(&self, address: &str, error: ErrorKind) {
+        self.fail_link_with(address, io::Error::from(error).into());
+    }
+
+    fn fail_link_with(&self, address: &str, error: Error) {
         let link = self.link_at(address);
         let changes = self.manager.cluster.changes().subscribe();
         let protocol = EventualLinkProtocol::new(self.manager.clone(), link.clone(), changes);
 
         let mut dialer = Dialer::new(protocol, self.manager.clone(), link.peer.clone(), 0);
-        dialer.on_disconnect(0, io::Error::from(error).into());
+        dialer.on_disconnect(0, error);
     }
 
     /// Completes a handshake on the link to the address in `reply`.
@@ -69,6 +78,14 @@ impl TestNode {
             Event::SaysGoodbye => self.manager.handle_goodbye(&self.accept_connection(member)),
             Event::HangsUp => self.fail_link(ABSENT_ADDRESS, ErrorKind::ConnectionReset),
             Event::TimesOut => self.fail_link(ABSENT_ADDRESS, ErrorKind::TimedOut),
+            Event::IsCutOff => {
+                faults::partition(&*self.manager, ABSENT_ADDRESS).expect("a member");
+                self.fail_link(ABSENT_ADDRESS, ErrorKind::ConnectionReset);
+                faults::heal(&*self.manager, ABSENT_ADDRESS).expect("a member");
+            }
+            Event::ReportsFailedDisk => {
+                self.fail_link_with(ABSENT_ADDRESS, Error::for_peer(Cause::PeerFailure, "EIO"));
+            }
             Event::PortIsClosed => self.fail_link(ABSENT_ADDRESS, ErrorKind::ConnectionRefused),
             Event::IsReplaced => {
                 let recipient = HelloRecipient::Refused;
@@ -118,13 +135,15 @@ fn an_export_or_a_flush_passes_only_on_evidence_about_an_absent_member() {
     use Unseen::*;
 
     // What has happened, and what is unseen if the member is in memory, or has a directory.
-    let cases: [(&[Event], _, _); 10] = [
+    let cases: [(&[Event], _, _); 12] = [
         (&[Connects], None, None),
         (&[Connects, HangsUp], Some(NewWrites), Some(NewWrites)),
         (&[Connects, TimesOut], Some(NewWrites), Some(NewWrites)),
         (&[Connects, HangsUp, PortIsClosed], None, None),
         (&[Connects, HangsUp, PortIsClosed, TimesOut], Some(NewWrites), Some(NewWrites)),
         (&[Connects, TimesOut, PortIsClosed], None, Some(EarlierWrites)),
+        (&[Connects, IsCutOff, PortIsClosed], None, Some(EarlierWrites)),
+        (&[Connects, ReportsFailedDisk], None, None),
         (&[PortIsClosed], None, Some(EarlierWrites)),
         (&[SaysGoodbye, PortIsClosed], None, None),
         (&[SaysGoodbye, TimesOut], None, Some(EarlierWrites)),

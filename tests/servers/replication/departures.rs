@@ -66,6 +66,9 @@ fn both_sides_of_a_partition_are_ready_but_refuse_a_flush() {
     for node in [&a, &b] {
         wait_until_ready(node);
     }
-    assert_like(query(&a, "FLUSHALL"), format!("CLUSTERDOWN …{}…", b.address()));
+    let refusal = format!("CLUSTERDOWN …{}…", b.address());
+    assert_like(query(&a, "FLUSHALL"), &refusal);
+    // In any other database than 0, a `FLUSHDB` is a series of ordinary deletes.
+    assert_like(a.connect().query("SELECT 1; FLUSHDB"), format!("+OK; -{refusal}"));
     assert_eq!(query(&a, "GET k"), "v");
 }
