@@ -3,17 +3,18 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use super::{START, TestNode, durable_hello_from, hello_from};
+use super::{NoSocket, START, TestNode, durable_hello_from, hello_from};
 use crate::base::error::{Cause, Error};
 use crate::base::locks::lock;
 use crate::base::types::NodeId;
 use crate::command::operation::Operation;
 use crate::peers::faults;
+use crate::peers::handshake::accept_hello;
 use crate::peers::handshake::handler::PeerHandler;
 use crate::peers::handshake::own_hello::{local_hello, local_hello_with_gossip};
 use crate::peers::identity::format_id;
 use crate::peers::link::dialer::Dialer;
-use crate::peers::link::inbound::InboundPeer;
+use crate::peers::link::inbound::{InboundPeer, Socket};
 use crate::peers::members::entry::ListEntry;
 use crate::peers::messages::hello::{GossipedMember, Hello, HelloRecipient, Standing};
 use crate::replication::EventualLinkProtocol;
@@ -163,6 +164,31 @@ fn an_export_or_a_flush_passes_only_on_evidence_about_an_absent_member() {
             assert_eq!(node.unseen(), expected, "{events:?}, is_durable: {is_durable}");
         }
     }
+}
+
+/// A flush right after `HEAL` would miss the keys that the member has not sent yet.
+#[test]
+fn a_member_is_back_once_it_has_sent_a_copy_on_its_current_connection() {
+    let node = TestNode::in_memory();
+    let member = hello_from(ABSENT);
+    let socket: Arc<dyn Socket> = Arc::new(NoSocket);
+    let mut connection = None;
+    let mut is_awaited_after = |socket: &Arc<dyn Socket>, ends_sync: bool| {
+        let hello = Hello { ends_sync, ..member.clone() };
+        accept_hello(node.manager.clone(), &hello, Some(Arc::clone(socket)), &mut connection)
+            .expect("a member");
+        node.manager.awaits_returning_member()
+    };
+    node.receive_hello(&member);
+    node.complete_handshake(&member);
+    assert!(node.manager.awaits_returning_member(), "it has not dialed this node");
+
+    assert!(is_awaited_after(&socket, false), "its first round is beginning");
+    assert!(!is_awaited_after(&socket, true), "that round has ended");
+    assert!(!is_awaited_after(&socket, false), "a routine round is beginning");
+
+    let new_socket: Arc<dyn Socket> = Arc::new(NoSocket);
+    assert!(is_awaited_after(&new_socket, false), "it has reconnected");
 }
 
 /// A lone empty node is usually a replacement, and a remote machine may be rebooting.

@@ -3,6 +3,8 @@
 //! B is paused, and a client deletes a key on A. If A took B's silence for its end, A would drop
 //! the tombstone, and B would bring the key back when it resumes.
 
+use std::time::{Duration, Instant};
+
 use crate::common::{
     FAULT_INJECTION, Node, assert_like, assert_ok, peer_row, query, replicate, replication_field,
     replication_number, run_client, start_in_memory, start_linked, wait_for_peer_state,
@@ -71,4 +73,23 @@ fn both_sides_of_a_partition_are_ready_but_refuse_a_flush() {
     // In any other database than 0, a `FLUSHDB` is a series of ordinary deletes.
     assert_like(a.connect().query("SELECT 1; FLUSHDB"), format!("+OK; -{refusal}"));
     assert_eq!(query(&a, "GET k"), "v");
+}
+
+/// The refusal says to reconnect the member, so the next flush comes before its keys have arrived.
+#[test]
+fn a_flush_right_after_a_partition_waits_for_the_keys_of_the_other_side() {
+    let [a, b] = start_in_memory(&[FAULT_INJECTION]);
+    replicate(&a, "SET k v", &b);
+    a.set_partitioned(true);
+    wait_for_peer_state(&b, a.port, "refused: partitioned");
+    assert_ok(&b, "SET only-at-b v");
+
+    a.set_partitioned(false);
+    let started_at = Instant::now();
+    wait_for_reply(&a, "FLUSHALL", "OK");
+
+    // A busy machine may take longer than A waits.
+    if started_at.elapsed() < Duration::from_secs(1) {
+        wait_for_value(&b, "only-at-b", None);
+    }
 }
