@@ -197,6 +197,18 @@ fn pasted_lines_are_guarded_like_a_script_and_typed_ones_are_not() {
 }
 
 #[test]
+fn a_comment_after_a_typed_command_deletes_no_key() {
+    let fixture = PromptFixture::new();
+    let mut connection = fixture.server.connect();
+    connection.check("MSET draft 1 config 2 -> +OK");
+
+    let shown = fixture.run_session("DEL draft # config stays\r");
+
+    assert_has(&shown, "a comment follows the command");
+    connection.check("MGET draft config -> ['1', '2']");
+}
+
+#[test]
 fn the_rest_of_a_paste_is_not_sent_after_an_unclosed_quote() {
     let fixture = PromptFixture::new();
     let mut connection = fixture.server.connect();
