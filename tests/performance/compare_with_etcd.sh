@@ -4,6 +4,8 @@
 # Without arguments it measures all rows, in about ten minutes, and prints them as Markdown: medians of five rounds, and
 # of 20 deaths of a leader. As redis-benchmark has it, there are 100,000 keys, and values of 64 bytes.
 #
+# Building the load for etcd needs protoc with its own .proto files (Debian: protobuf-compiler and libprotobuf-dev).
+#
 # Two variables slow down both systems alike: ROUND_TRIP_MS delays the links between the nodes, and FSYNC_MS is added to
 # each fsync. The clients' own connections are not delayed.
 #     ROUND_TRIP_MS=20 FSYNC_MS=5 ./tests/performance/compare_with_etcd.sh write_1,read_1
