@@ -92,6 +92,12 @@ fn no_button_silently_destroys_a_newer_value_behind_a_cut_link() {
     page.press("put");
     assert_like(page.take_questions(), format!("{problem}…Overwrite it?"));
     page.local.expect_value("k", "mine");
+
+    // The user has seen this value, so its newer version is no reason to ask.
+    page.remote.set("k", "mine");
+    page.press("delete");
+    assert_eq!(page.take_questions(), "");
+    page.local.check("GET k -> nil");
 }
 
 fn check_every_mode(page: &mut EditorPage) {

@@ -400,6 +400,8 @@ fn the_isolated_leader_lab_keeps_the_fork_in_view() {
     assert!(!browser.text("#guide-title").contains("guessed"));
     assert_fits_without_scrolling(&browser);
 
+    // The verdict needs the guess and the election, which both came before the reload.
+    browser.call("POST", "/refresh", &json!({}));
     press_guide_button(&browser, "Heal the links");
     browser.wait_for_text("#guide-title", "You guessed “Dropped”, and that is right");
     let dropped = format!("#node-{isolated} .last-shared + .entry del:not([hidden]) small");
