@@ -147,7 +147,7 @@ fn the_page_of_a_node_that_is_cut_off_agrees_with_the_demo_and_links_back() {
     browser.open(follower);
 
     browser.wait_for_text("#summary", &format!("{follower} is cut off. {leader} is the leader."));
-    wait_for_part(&browser, "#nodes", "pre-candidate in term");
+    wait_for_part(&browser, "#nodes", "pre-candidate\nin term");
     browser.click("#demo-link");
     browser.wait_for_text("#guide-title", &format!("{follower} is cut off"));
 }
