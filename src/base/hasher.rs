@@ -92,8 +92,9 @@ impl Hasher for KeyHasher {
 
 /// Hashes a value with the published secrets.
 ///
-/// The result is stored in records (see `store::expiry_update`), so it must be the same on every
-/// node and in every release. It offers no protection against deliberate collisions.
+/// The result is stored in records (see `store::expiry_update`) and sent in ETags, so it must be
+/// the same on every node and in every release. It offers no protection against deliberate
+/// collisions.
 #[inline(never)]
 pub fn value_hash(value: &[u8]) -> u64 {
     wyhash(value, 0, &DEFAULT_SECRETS)
