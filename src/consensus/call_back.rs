@@ -1,4 +1,4 @@
-//! Which peers a node [calls back](crate::server::call_back). You can skip this file at first.
+//! Which peers a node calls back (see `server::call_back`). You can skip this file at first.
 //!
 //! A leader calls the followers that cannot dial it. Such a follower works again, so its `PEERS`
 //! says `live`, and nothing would remind the operator of the blocked port. The follower therefore
