@@ -4,12 +4,14 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 
 const load = createRequire(`${process.cwd()}/`);
+// This package exports nothing to `require`, and `import` would not search the current folder.
+const { RedisStore } = await import(`${process.cwd()}/node_modules/connect-redis/dist/connect-redis.js`);
 const redis = await load("redis").createClient({ socket: { port: Number(process.argv[2]) } }).connect();
 await redis.flushAll();
 
 // Two processes of the same site differ in nothing else.
 function site() {
-  const store = new (load("connect-redis").RedisStore)({ client: redis });
+  const store = new RedisStore({ client: redis });
   const app = load("express")();
   app.use(load("express-session")({ store, secret: "s", resave: false, saveUninitialized: false }));
   app.get("/", (request, response) => {
