@@ -2,28 +2,50 @@
 //!
 //! Node B dials A. The thread of that connection looks B up in A's member list, and registers the
 //! connection. A's link to B then reads B's address from the same list. Both modes need this state
-//! in the same form, so each owns one [`PeerTable`], and lends it to this module.
+//! in the same form, so each owns one [`PeerTable`], and lends it to this module. A function that
+//! takes only the table therefore does the same in both modes.
 
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
+use super::faults::silent_cuts::SilentCuts;
 use super::identity::LinkId;
 use super::link::inbound::InboundTable;
 use super::link::protocol::Target;
+use super::link::status::PeerHandle;
 use super::members::list::MemberList;
+use crate::base::clock::ClusterClock;
 use crate::base::locks::lock;
 
-/// Who this node and its peers are, and which peers have connected to it.
+/// Who this node and its peers are, and the connections between them.
 pub struct PeerTable {
     /// This node's identity, its seeds, its members and its bans.
     pub members: Mutex<MemberList>,
+    /// This node's links. The mode keeps one for each entry of the member list.
+    pub(crate) links: Mutex<BTreeMap<LinkId, Arc<PeerHandle>>>,
     /// The connections that peers have opened to this node.
     pub inbound: InboundTable,
+    /// The peers whose messages fault injection holds up, in both directions.
+    pub(crate) silent_cuts: SilentCuts,
+    /// The cluster time, for which the links collect the peers' clocks.
+    pub clock: Arc<ClusterClock>,
 }
 
 impl PeerTable {
     /// Creates a table without connections.
-    pub fn new(members: MemberList) -> Self {
-        PeerTable { members: Mutex::new(members), inbound: InboundTable::default() }
+    pub fn new(members: MemberList, clock: Arc<ClusterClock>) -> Self {
+        PeerTable {
+            members: Mutex::new(members),
+            links: Mutex::default(),
+            inbound: InboundTable::default(),
+            silent_cuts: SilentCuts::default(),
+            clock,
+        }
+    }
+
+    /// Returns all links, whether or not they are connected.
+    pub(crate) fn handles(&self) -> Vec<Arc<PeerHandle>> {
+        lock(&self.links).values().cloned().collect()
     }
 
     /// Returns the addresses that the member list has for a link, or why it must not dial.

@@ -12,6 +12,7 @@ use crate::config::MEMBERS_MAX;
 use crate::peers::identity::{Identity, LinkId};
 use crate::peers::link::protocol::Target;
 use crate::peers::messages::hello::{GossipedMember, Hello, HelloRecipient, Standing};
+use crate::peers::table::PeerTable;
 
 /// Returns this node's HELLO without members and bans. Its recipient is
 /// [`HelloRecipient::Refused`] until the caller sets another.
@@ -23,7 +24,7 @@ pub fn local_hello(handler: &dyn PeerHandler) -> Result<Hello> {
 /// Like [`local_hello`], but with the members and bans that this node knows.
 pub(crate) fn local_hello_with_gossip(handler: &dyn PeerHandler) -> Result<Hello> {
     let mut template = handler.hello_template()?;
-    template.members = members_to_gossip(handler);
+    template.members = members_to_gossip(handler.table());
 
     let members = lock(&handler.table().members);
     template.bans = members.bans();
@@ -74,9 +75,9 @@ pub(in crate::peers) fn hello_for_dial(
 /// An in-memory member is dropped without a ban, so nodes could keep gossiping a dead one back
 /// to each other. It is therefore included only while it is connected or silent. A silent one
 /// may be paused, and a node that did not know it would drop tombstones that it needs.
-fn members_to_gossip(handler: &dyn PeerHandler) -> Vec<GossipedMember> {
-    let links = handler.peer_handles();
-    let members = lock(&handler.table().members);
+fn members_to_gossip(table: &PeerTable) -> Vec<GossipedMember> {
+    let links = table.handles();
+    let members = lock(&table.members);
 
     let mut gossip = Vec::new();
     for member in members.nodes() {

@@ -56,7 +56,7 @@ impl RefusedPeers {
         logged_reasons.insert(address, reason.into());
     }
 
-    pub(super) fn record_other_version(&self, reason: String) {
+    pub(crate) fn record_other_version(&self, reason: String) {
         *lock(&self.other_version) = Some((Instant::now(), reason));
     }
 

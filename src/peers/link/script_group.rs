@@ -13,14 +13,15 @@ use super::status::PeerHandle;
 use crate::base::locks::lock;
 use crate::base::reason::Cause;
 use crate::peers::handshake::handler::PeerHandler;
+use crate::peers::table::PeerTable;
 
 /// Returns whether the peer is probably exiting, because its own connection to this node is gone.
-pub(super) fn may_be_exiting(handler: &dyn PeerHandler, peer: &PeerHandle) -> bool {
-    if !may_drop(handler, peer) {
+pub(super) fn may_be_exiting(table: &PeerTable, peer: &PeerHandle) -> bool {
+    if !may_drop(table, peer) {
         return false;
     }
 
-    let senders = handler.table().inbound.incarnations();
+    let senders = table.inbound.incarnations();
     !peer.connected_incarnation().is_some_and(|connected| senders.contains(&connected))
 }
 
@@ -35,7 +36,8 @@ pub(super) fn drop_if_stopped(
         cause,
         Cause::NotListening | Cause::OtherOccupant | Cause::OtherVersion | Cause::NeedsPassword
     );
-    let has_stopped = is_vacated && peer.connected_id().is_none() && may_drop(&**handler, peer);
+    let has_stopped =
+        is_vacated && peer.connected_id().is_none() && may_drop(handler.table(), peer);
 
     if has_stopped {
         Arc::clone(handler).on_address_vacated(peer.link_id);
@@ -45,7 +47,7 @@ pub(super) fn drop_if_stopped(
 
 /// Returns how soon to dial again after a failure, or `None` if the usual rules apply.
 pub(super) fn choose_retry(
-    handler: &dyn PeerHandler,
+    table: &PeerTable,
     peer: &PeerHandle,
     cause: Cause,
     was_live: bool,
@@ -58,9 +60,9 @@ pub(super) fn choose_retry(
         Cause::NotListening => Retry::AtOnceOnWake,
         _ => return None,
     };
-    may_drop(handler, peer).then_some(retry)
+    may_drop(table, peer).then_some(retry)
 }
 
-fn may_drop(handler: &dyn PeerHandler, peer: &PeerHandle) -> bool {
-    lock(&handler.table().members).may_drop(peer.link_id)
+fn may_drop(table: &PeerTable, peer: &PeerHandle) -> bool {
+    lock(&table.members).may_drop(peer.link_id)
 }

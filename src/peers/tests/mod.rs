@@ -9,11 +9,10 @@ use super::handshake::handler::PeerHandler;
 use super::handshake::verdict::Verdict;
 use super::identity::{Identity, Incarnation, LinkId};
 use super::link::protocol::Target;
-use super::link::status::PeerHandle;
 use super::members::list::{MemberList, SavedMemberList};
 use super::messages::hello::Hello;
 use super::table::PeerTable;
-use crate::base::clock::{self, ClusterClock};
+use crate::base::clock;
 use crate::base::error::Result;
 use crate::base::locks::lock;
 use crate::config::DialPolicy;
@@ -39,7 +38,7 @@ impl FakeNode {
 
         Arc::new(FakeNode {
             target: Mutex::new(Target::Addresses(vec!["a:1".into(), "b:1".into()])),
-            table: PeerTable::new(members),
+            table: PeerTable::new(members, Arc::clone(clock::global())),
             after_verdict: Mutex::new(|_| ()),
         })
     }
@@ -48,14 +47,6 @@ impl FakeNode {
 impl PeerHandler for FakeNode {
     fn table(&self) -> &PeerTable {
         &self.table
-    }
-
-    fn clock(&self) -> &ClusterClock {
-        clock::global()
-    }
-
-    fn peer_handles(&self) -> Vec<Arc<PeerHandle>> {
-        Vec::new()
     }
 
     fn hello_template(&self) -> Result<Hello> {
@@ -70,6 +61,8 @@ impl PeerHandler for FakeNode {
     fn on_hello_reply(self: Arc<Self>, _: &Hello, _: bool) -> Result<()> {
         Ok(())
     }
+
+    fn on_dial_in_other_version(&self, _: String) {}
 
     fn dial_target(&self, _: LinkId) -> Target {
         lock(&self.target).clone()

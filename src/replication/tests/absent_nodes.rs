@@ -80,9 +80,9 @@ impl TestNode {
             Event::HangsUp => self.fail_link(ABSENT_ADDRESS, ErrorKind::ConnectionReset),
             Event::TimesOut => self.fail_link(ABSENT_ADDRESS, ErrorKind::TimedOut),
             Event::IsCutOff => {
-                faults::partition(&*self.manager, ABSENT_ADDRESS).expect("a member");
+                faults::partition(self.manager.table(), ABSENT_ADDRESS).expect("a member");
                 self.fail_link(ABSENT_ADDRESS, ErrorKind::ConnectionReset);
-                faults::heal(&*self.manager, ABSENT_ADDRESS).expect("a member");
+                faults::heal(self.manager.table(), ABSENT_ADDRESS).expect("a member");
             }
             Event::ReportsFailedDisk => {
                 self.fail_link_with(ABSENT_ADDRESS, Error::for_peer(Cause::PeerFailure, "EIO"));

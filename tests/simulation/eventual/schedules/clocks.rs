@@ -191,7 +191,7 @@ impl<'a> Scenario<'a> {
     /// exactly until the value's true expiry.
     fn check_node(&self, index: NodeIndex) {
         let now_ms = self.cluster.net.now_ms;
-        let clock = self.cluster.nodes[index].manager.clock();
+        let clock = &self.cluster.nodes[index].manager.table().clock;
         let error_ms = clock.now_ms().abs_diff(START_UNIX_MS + now_ms);
         assert!(error_ms <= ERROR_MS_MAX, "{now_ms}: node {index} is {error_ms} ms off: {clock:?}");
 
