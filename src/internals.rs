@@ -25,10 +25,6 @@ pub mod base {
     pub use crate::base::{events, platform, steps};
 }
 
-pub mod client {
-    pub use crate::client::failure::advise_for_command_line;
-}
-
 pub mod command {
     pub use crate::command::data::DataCommand;
     pub use crate::command::secrets::{is_secret_command, redact_command};

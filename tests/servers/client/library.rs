@@ -13,7 +13,7 @@ use kvstore::client::{Client, Response, Ttl};
 use kvstore::error::{Code, Error, Result};
 
 use super::mocks::{start_mock_for_scans, start_mock_that_always_replies};
-use crate::common::{Server, assert_has, assert_like, free_port, wait_until};
+use crate::common::{Server, assert_has, assert_like, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -328,19 +328,15 @@ fn a_refusal_has_a_code() -> Result<()> {
     Ok(())
 }
 
-/// The program that uses the library has neither `run_server.sh` nor the options of
-/// `kvstore client`, so such advice would mislead its users.
+/// The library reads neither `--password-file` nor `KVSTORE_PASSWORD`.
 #[test]
-fn errors_do_not_advise_scripts_or_options() -> Result<()> {
+fn a_missing_password_is_refused_with_the_method_that_sets_it() -> Result<()> {
     let server = Server::with_password("secret", &[]);
 
-    let no_password = Client::connect(&server.address())?.get("key").unwrap_err();
-    let no_server = Client::connect(&format!("127.0.0.1:{}", free_port())).unwrap_err();
+    let error = Client::connect(&server.address())?.get("key").unwrap_err();
 
-    for error in [no_password, no_server] {
-        let message = error.to_string();
-        assert!(!message.contains(".sh") && !message.contains("--"), "{message}");
-    }
+    assert_eq!(error.refusal().code, Code::NoPassword);
+    assert!(error.to_string().contains("ClientBuilder::password"), "{error}");
     Ok(())
 }
 

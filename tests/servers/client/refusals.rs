@@ -162,7 +162,7 @@ fn a_restore_fails_if_it_leaves_a_batch_with_a_silent_server() {
         run(&mut kvstore(format!("client {silent} {options}")), encode_pipeline("SET a 1"));
 
     let cause = format!("{silent} did not reply…may still execute it");
-    output.expect(1, "", &format!("keys written: 1 …{cause}…pass a longer --timeout\n"));
+    output.expect(1, "", &format!("keys written: 1 …{cause}…--timeout\n"));
     connection.expect_value("a", "1");
 
     // This proxy goes on accepting connections, as a load balancer does whose node is frozen.

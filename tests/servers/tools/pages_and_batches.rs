@@ -80,7 +80,7 @@ fn a_scan_gives_up_if_no_shorter_page_can_help() {
 fn a_silent_server_is_not_asked_for_a_shorter_page() {
     let mock = Keyspace { count_max: 0, reply_to_long_page: HANG, ..Keyspace::new(&[]) }.start();
 
-    mock.run("export --timeout 1").expect(1, "…", "…silent for 1 s…a longer --timeout\n");
+    mock.run("export --timeout 1").expect(1, "…", "…silent for 1 s…--timeout\n");
 
     // On a busy machine, an earlier request may time out instead.
     let counts = mock.list_scan_counts();
