@@ -25,30 +25,35 @@ const MESSAGE_BYTES_MAX: usize = 500;
 /// assert!(escape_text(&[b'a'; 9_000]).ends_with("aaa... (9000 bytes)"));
 /// ```
 pub fn escape_text(text: impl AsRef<[u8]>) -> String {
-    let text = text.as_ref();
-    if text.len() <= TEXT_BYTES_MAX {
-        return text.escape_ascii().to_string();
-    }
-    format!("{}... ({} bytes)", text[..TEXT_BYTES_MAX].escape_ascii(), text.len())
+    shorten(text.as_ref(), TEXT_BYTES_MAX, |shown| shown.escape_ascii().to_string())
 }
 
 /// Escapes a whole message from another program, such as a peer's error reply, for use *outside*
 /// quotes. Unlike [`escape_text`], this leaves quotes alone, so that the message stays readable.
 pub fn escape_message(message: impl AsRef<[u8]>) -> String {
-    let message = message.as_ref();
-
-    let mut escaped = String::new();
-    for &byte in message.iter().take(MESSAGE_BYTES_MAX) {
-        match byte {
-            b'\'' | b'"' => escaped.push(char::from(byte)),
-            _ => escaped.extend(byte.escape_ascii().map(char::from)),
+    shorten(message.as_ref(), MESSAGE_BYTES_MAX, |shown| {
+        let mut escaped = String::new();
+        for &byte in shown {
+            match byte {
+                b'\'' | b'"' => escaped.push(char::from(byte)),
+                _ => escaped.extend(byte.escape_ascii().map(char::from)),
+            }
         }
+        escaped
+    })
+}
+
+/// Escapes at most `bytes_max` bytes of `text` with `escape`, and cuts no character in two. A text
+/// that was cut is followed by its original length.
+pub(crate) fn shorten(text: &[u8], bytes_max: usize, escape: impl Fn(&[u8]) -> String) -> String {
+    if text.len() <= bytes_max {
+        return escape(text);
     }
 
-    if message.len() > MESSAGE_BYTES_MAX {
-        escaped.push_str("...");
-    }
-    escaped
+    // In UTF-8, up to three bytes of the form `10xxxxxx` continue a character.
+    let is_boundary = |end: &usize| text[*end] & 0b1100_0000 != 0b1000_0000;
+    let end = (bytes_max - 3..=bytes_max).rfind(is_boundary).unwrap_or(bytes_max);
+    format!("{}... ({} bytes)", escape(&text[..end]), text.len())
 }
 
 #[cfg(test)]
@@ -67,7 +72,7 @@ mod tests {
 
     #[test]
     fn escape_message_truncates_long_input() {
-        assert_eq!(escape_message([b'x'; 600]).len(), MESSAGE_BYTES_MAX + "...".len());
+        assert_eq!(escape_message([b'x'; 600]), "x".repeat(MESSAGE_BYTES_MAX) + "... (600 bytes)");
     }
 
     proptest! {
