@@ -71,6 +71,11 @@ fn the_table_of_the_way_from_a_channel_to_a_socket_matches_the_code() {
 }
 
 #[test]
+fn the_table_of_a_handshake_matches_the_code() {
+    assert_only_table_matches("src/peers/handshake/mod.rs");
+}
+
+#[test]
 fn the_table_of_a_request_from_a_peer_matches_the_code() {
     assert_only_table_matches("src/node/peer_requests.rs");
 }

@@ -35,7 +35,7 @@ impl Reporter {
     /// Reports a failed attempt or a lost connection. Call this while the handle still shows
     /// whether the link was connected.
     pub(super) fn report_failure(&mut self, error: LinkError) {
-        self.record_silence(&error);
+        self.record_reachability(&error);
         if error.reason().cause() == Cause::OtherVersion {
             self.peer.info().version = None;
         }
@@ -103,7 +103,7 @@ impl Reporter {
 
     /// Publishes whether one of the peer's own addresses has timed out, so that links that are
     /// searching for other peers do not wait there too. Also publishes whether its port is closed.
-    fn record_silence(&self, error: &LinkError) {
+    fn record_reachability(&self, error: &LinkError) {
         let cause = error.reason().cause();
         let has_timed_out = cause == Cause::Timeout;
         let had_handshake = self.peer.connected_id().is_some();
@@ -120,8 +120,10 @@ impl Reporter {
 
             // A stopping peer ends its connection, perhaps with an error, and accepts no other.
             let has_ended = had_handshake && !has_timed_out;
-            info.has_kept_track &=
-                has_ended || matches!(cause, Cause::HungUp | Cause::NotListening);
+            let looks_like_stop = has_ended || matches!(cause, Cause::HungUp | Cause::NotListening);
+            if !looks_like_stop {
+                info.has_kept_track = false;
+            }
         }
         if has_timed_out {
             info.silent_addresses.insert(address);

@@ -57,7 +57,7 @@ pub(super) fn choose_retry(
         Cause::HungUp if was_live => Retry::AtOnce,
         // The handler has kept the member, so that is still handing over its writes. This link is
         // woken when it has finished.
-        Cause::NotListening => Retry::AtOnceOnWake,
+        Cause::NotListening => Retry::WakeEndsDelay,
         _ => return None,
     };
     may_drop(table, peer).then_some(retry)
