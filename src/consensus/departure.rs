@@ -49,16 +49,16 @@
 //!
 //! [each link's thread, on the leader, once it has resigned]
 //! choose_request                    consensus/link_protocol.rs asks the replica what to send
-//!  next_notice                      raft/resignation.rs        finds that it has resigned
+//!  due_notice                       raft/notice.rs             finds that it has resigned
 //!
 //! [the thread of the leader's connection, on each follower]
 //! handle_notice                     consensus/peer_requests.rs replies once no write is in flight
-//!  handle_notice                    raft/resignation.rs        forgets the leader
+//!  handle_notice                    raft/notice.rs             forgets the leader
 //!   handle_inbound_closed           raft/timers.rs             schedules an early election
 //!
 //! [the link's thread again, on the former leader]
 //! handle_notice_reply               consensus/link_protocol.rs gets the reply
-//!  handle_notice_reply              raft/resignation.rs        notes the follower's answer
+//!  handle_notice_reply              raft/notice.rs             notes the follower's answer
 //!
 //! [the thread `raft`, on a follower]
 //! tick                              raft/timers.rs             finds that the election is due

@@ -18,7 +18,7 @@
 use super::replica::Replica;
 use crate::base::types::NodeId;
 
-/// For how many election timeouts a node abstains. Its [notice](super::late_notice) takes one, and
+/// For how many election timeouts a node abstains. Its [notice](super::notice) takes one, and
 /// a follower's timer up to two. The rest allows for a split vote.
 const ABSTENTION_TIMEOUTS: u64 = 5;
 

@@ -102,7 +102,7 @@ fn a_follower_that_cannot_reach_the_successor_gives_up_its_deposed_leader() {
     deliver_late_notice(&mut cluster, 2);
 
     assert_eq!(cluster.node(2).leader(), None);
-    assert_eq!(cluster.node(1).due_late_notice(2), None, "one reply is enough");
+    assert_eq!(cluster.node(1).due_notice(2), None, "one reply is enough");
 }
 
 /// Otherwise the demo would show a campaign of node 2 in an ordinary change of leader.
@@ -110,7 +110,7 @@ fn a_follower_that_cannot_reach_the_successor_gives_up_its_deposed_leader() {
 fn a_follower_that_hears_the_successor_within_an_election_timeout_does_not_campaign() {
     let mut cluster = with_deposed_leader();
     cluster.wait(ELECTION_TIMEOUT_MS - 2 * HEARTBEAT_INTERVAL_MS).append(3, 2);
-    assert_eq!(cluster.node(1).due_late_notice(2), None);
+    assert_eq!(cluster.node(1).due_notice(2), None);
 
     deliver_late_notice(cluster.wait(HEARTBEAT_INTERVAL_MS), 2);
 
@@ -125,7 +125,7 @@ fn a_leader_that_is_elected_again_sends_no_notice() {
 
     cluster.replicate(3, &[1]).elect(1, &[4, 5]);
 
-    assert_eq!(cluster.node(1).due_late_notice(2), None);
+    assert_eq!(cluster.node(1).due_notice(2), None);
 }
 
 /// Starts five nodes. Node 3 has just deposed node 1, but node 2 has heard nothing of that.
@@ -176,9 +176,9 @@ fn time_out_links(cluster: &mut Cluster, followers: &[NodeId]) {
 }
 
 fn deliver_late_notice(cluster: &mut Cluster, follower: NodeId) {
-    let term = cluster.node(1).due_late_notice(follower).expect("a notice is due");
+    let term = cluster.node(1).due_notice(follower).expect("a notice is due");
     cluster.node_mut(follower).handle_notice(1, term);
-    cluster.node_mut(1).handle_notice_reply(follower);
+    cluster.node_mut(1).handle_notice_reply(follower, term);
 }
 
 fn is_campaigning(cluster: &Cluster, id: NodeId) -> bool {

@@ -73,8 +73,8 @@ fn grant_request(replica: &mut Replica, voter: NodeId) {
 }
 
 fn answer_notice(replica: &mut Replica, follower: NodeId) {
-    replica.next_notice(follower).expect("the replica has a notice");
-    replica.handle_notice_reply(follower);
+    let term = replica.due_notice(follower).expect("the replica has a notice");
+    replica.handle_notice_reply(follower, term);
 }
 
 #[test]
@@ -226,6 +226,16 @@ fn a_resigned_leader_gives_up_on_a_silent_follower_only_if_a_majority_has_turned
 
     answer_notice(&mut replica, 4);
     assert!(replica.followers_still_forwarding().is_empty());
+}
+
+#[test]
+fn a_reply_to_the_notice_about_an_earlier_term_does_not_count() {
+    let mut replica = resigned_leader_of_five();
+
+    replica.handle_notice_reply(2, replica.term() - 1);
+
+    assert_eq!(replica.due_notice(2), Some(replica.term()));
+    assert_eq!(replica.followers_still_forwarding(), [2, 3, 4, 5]);
 }
 
 /// Node 5 is holding back its reply until its own large write is answered.

@@ -34,9 +34,9 @@ impl ScriptRunner {
 
     pub(super) fn notify(&mut self, leader: NodeName, followers: &[NodeName]) {
         for &follower in followers {
-            let term = self.cluster.node_mut(leader.0).next_notice(follower.0).expect("a notice");
+            let term = self.cluster.node(leader.0).due_notice(follower.0).expect("a notice");
             self.cluster.node_mut(follower.0).handle_notice(leader.0, term);
-            self.cluster.node_mut(leader.0).handle_notice_reply(follower.0);
+            self.cluster.node_mut(leader.0).handle_notice_reply(follower.0, term);
 
             self.print_event(format!("{leader} -> {follower} Resign term={term}"));
             self.print_changes();
