@@ -127,15 +127,14 @@ impl Observation {
     }
 }
 
-/// The role of a candidate that is still in the pre-vote.
-pub(crate) const PRE_CANDIDATE: &str = "pre-candidate";
+/// Whether the replica is a candidate that is still in the pre-vote.
+pub(crate) fn is_pre_candidate(replica: &Replica) -> bool {
+    matches!(replica.role(), Role::Candidate(campaign) if campaign.kind() == VoteKind::PreVote)
+}
 
 /// Returns the name of the replica's role, and tells the two phases of an election apart.
 pub(crate) fn role_name(replica: &Replica) -> &'static str {
-    match replica.role() {
-        Role::Candidate(campaign) if campaign.kind() == VoteKind::PreVote => PRE_CANDIDATE,
-        role => role.as_str(),
-    }
+    if is_pre_candidate(replica) { "pre-candidate" } else { replica.role().as_str() }
 }
 
 impl Recorder {
