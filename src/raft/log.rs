@@ -101,6 +101,13 @@ impl RaftLog {
         self.last_compacted.index + 1
     }
 
+    /// Returns the index of the first entry in memory of `term`, which must have such an entry.
+    pub(crate) fn first_index_of_term(&self, term: Term) -> Index {
+        // Terms never decrease along a log, so a binary search finds it.
+        let earlier_count = self.entries.partition_point(|entry| entry.term < term);
+        self.first_index() + earlier_count as Index
+    }
+
     /// Returns the entries in memory from `index` on, as many as fit into `bytes_max`. The first is
     /// returned even if it does not fit, so that a large entry cannot block the caller forever.
     pub fn entries_from(&self, index: Index, bytes_max: usize) -> Vec<Arc<Entry>> {
