@@ -30,8 +30,8 @@ const TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// The voters and learners of a cluster. It is empty on a node that has not joined one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The id of the cluster. It equals the id of the node that created the cluster, except that
-    /// `--force-new-cluster` generates a new one.
+    /// The id of the cluster. A node that creates a cluster alone gives it its own id. A cluster
+    /// from several founders or from `--force-new-cluster` has a random one.
     pub cluster_id: ClusterId,
     /// The current members.
     pub nodes: BTreeMap<NodeId, RaftMember>,
