@@ -201,7 +201,7 @@ fn a_key_that_redis_refuses_does_not_count_as_replaced() {
 
     // An expiry time of zero is invalid.
     let requests = encode_pipeline("SET a 2; SET b 2 EX 0; SET c 2");
-    restore(redis.port, &requests).expect(1, "", "keys written: 2 (replaced: 1)…");
+    restore(redis.port, &requests).expect(1, "", "keys written: 2 (replaced: unknown)…");
 
     connection.check("CONFIG SET maxmemory 1 -> +OK");
     restore(redis.port, &requests).expect(1, "", "keys written: 0 (replaced: 0)…");
