@@ -15,7 +15,7 @@ use crate::base::error::Result;
 use crate::base::key_slot::slot;
 use crate::client::{Client, Response};
 use crate::tools::common::redis_cluster::node_address;
-use crate::tools::common::restarts::RestartDetector;
+use crate::tools::common::restarts::confirm_writes;
 use crate::tools::common::server_info::{default_info, request_ok};
 
 /// How often a request is sent. `MOVED` followed by `ASK` takes three attempts, and two nodes may
@@ -31,19 +31,13 @@ struct SlotRoute {
     needs_asking: bool,
 }
 
-/// A connection to a master that a redirect has named.
-struct MasterConnection {
-    client: Client,
-    restart_detector: RestartDetector,
-}
-
 /// The owners of slots, as far as redirects have revealed them, and the connections to them.
 #[derive(Default)]
 pub(super) struct SlotRouter {
     owners: HashMap<u16, String>,
     /// The connection to each master, or why it failed. A failed master is not dialed again, or
     /// every batch would wait for the same timeout.
-    masters: HashMap<String, Result<MasterConnection, String>>,
+    masters: HashMap<String, Result<Client, String>>,
 }
 
 impl SlotRouter {
@@ -95,7 +89,7 @@ impl SlotRouter {
     pub(super) fn confirm_writes(&mut self) -> Result<u64> {
         let mut evicted = 0;
         for master in self.masters.values_mut().flatten() {
-            evicted += master.restart_detector.confirm_writes(&mut master.client)?;
+            evicted += confirm_writes(master)?;
         }
         Ok(evicted)
     }
@@ -141,11 +135,11 @@ impl SlotRouter {
         let master = self
             .masters
             .entry(address.to_string())
-            .or_insert_with(|| MasterConnection::open(seed, address).map_err(describe));
+            .or_insert_with(|| connect_to_master(seed, address).map_err(describe));
 
         let result = match master {
-            Ok(connection) => {
-                connection.send(seed.session().database(), pipeline).map_err(describe)
+            Ok(client) => {
+                send_in_database(client, seed.session().database(), pipeline).map_err(describe)
             }
             Err(reason) => Err(reason.clone()),
         };
@@ -177,21 +171,23 @@ impl SlotRouter {
     }
 }
 
-impl MasterConnection {
-    fn open(seed: &Client, address: &str) -> Result<MasterConnection> {
-        let mut client = seed.connect_sibling(address)?;
-        let server_info = default_info(&mut client)?;
-        let restart_detector = RestartDetector::start(&mut client, &server_info);
-        Ok(MasterConnection { client, restart_detector })
-    }
+fn connect_to_master(seed: &Client, address: &str) -> Result<Client> {
+    let mut client = seed.connect_sibling(address)?;
+    let server_info = default_info(&mut client)?;
+    client.record_connections(&server_info);
+    Ok(client)
+}
 
-    fn send(&mut self, database: u32, pipeline: &[Vec<&[u8]>]) -> Result<Vec<Response>> {
-        // A Valkey Cluster can have several databases.
-        if self.client.session().database() != database {
-            request_ok(&mut self.client, &[b"SELECT", database.to_string().as_bytes()])?;
-        }
-        self.client.pipeline(pipeline)
+fn send_in_database(
+    client: &mut Client,
+    database: u32,
+    pipeline: &[Vec<&[u8]>],
+) -> Result<Vec<Response>> {
+    // A Valkey Cluster can have several databases.
+    if client.session().database() != database {
+        request_ok(client, &[b"SELECT", database.to_string().as_bytes()])?;
     }
+    client.pipeline(pipeline)
 }
 
 fn error_reply(message: &str) -> Response {

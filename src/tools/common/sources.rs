@@ -13,7 +13,7 @@ use crate::base::error::Result;
 use crate::base::key_slot::SLOTS;
 use crate::client::Client;
 use crate::tools::common::redis_cluster::{ClusterMaster, describe_self, is_sharded, list_masters};
-use crate::tools::common::restarts::RestartDetector;
+use crate::tools::common::restarts::find_scan_gap;
 use crate::tools::common::server_info::{default_info, info, info_field, rules_out_eviction};
 
 /// A server whose keys are to be scanned.
@@ -21,7 +21,6 @@ pub(in crate::tools) struct KeySource {
     pub(in crate::tools) client: Client,
     pub(in crate::tools) is_kvstore: bool,
     pub(in crate::tools) may_evict: bool,
-    restart_detector: RestartDetector,
     /// In a sharded cluster, what this master said about itself before the scan.
     master: Option<ClusterMaster>,
 }
@@ -103,10 +102,11 @@ impl KeySources {
 impl KeySource {
     /// `server_info` is the `INFO` that `client` has just fetched.
     fn new(mut client: Client, server_info: &str) -> KeySource {
-        let restart_detector = RestartDetector::start(&mut client, server_info);
+        client.record_connections(server_info);
+
         let is_kvstore = info_field(server_info, "kvstore_version").is_some();
         let may_evict = !rules_out_eviction(server_info);
-        KeySource { client, is_kvstore, may_evict, restart_detector, master: None }
+        KeySource { client, is_kvstore, may_evict, master: None }
     }
 
     /// Returns whether this is a master of a Redis or Valkey Cluster.
@@ -124,7 +124,7 @@ impl KeySource {
     }
 
     fn find_gap_after_scan(&mut self) -> Result<Option<String>> {
-        if let Some(gap) = self.restart_detector.find_scan_gap(&mut self.client)? {
+        if let Some(gap) = find_scan_gap(&mut self.client)? {
             return Ok(Some(gap.into()));
         }
 
