@@ -16,7 +16,7 @@ use crate::base::key_slot::slot;
 use crate::client::{Client, Response};
 use crate::tools::common::redis_cluster::node_address;
 use crate::tools::common::restarts::confirm_writes;
-use crate::tools::common::server_info::{default_info, request_ok};
+use crate::tools::common::server_info::{default_info, select};
 
 /// How often a request is sent. `MOVED` followed by `ASK` takes three attempts, and two nodes may
 /// briefly point at each other when a migration ends.
@@ -185,7 +185,7 @@ fn send_in_database(
 ) -> Result<Vec<Response>> {
     // A Valkey Cluster can have several databases.
     if client.session().database() != database {
-        request_ok(client, &[b"SELECT", database.to_string().as_bytes()])?;
+        select(client, database)?;
     }
     client.pipeline(pipeline)
 }

@@ -18,9 +18,8 @@
 //! replica that has merely stopped counts too, because the master cannot tell why it has left. And
 //! a master that has lost its replica before the tool's first request shows no sign at all.
 
-use super::server_info::{info, info_field, info_number};
+use super::server_info::{info_field, info_number};
 use crate::base::error::Result;
-use crate::client::Client;
 
 /// How a Redis master shows that a replica has taken over.
 pub(super) enum TakeoverSign {
@@ -40,10 +39,6 @@ pub(super) struct ReplicationState {
 }
 
 impl ReplicationState {
-    pub(super) fn fetch(client: &mut Client) -> Result<ReplicationState> {
-        ReplicationState::parse(&info(client, "replication")?)
-    }
-
     pub(super) fn parse(section: &str) -> Result<ReplicationState> {
         // An id that consists of zeros stands for none.
         let previous_id =

@@ -9,6 +9,8 @@
 //! An address is not a node: a load balancer picks a node for each connection. So the connection to
 //! the address that the user has named is kept, and each new connection is checked.
 
+use std::collections::BTreeSet;
+
 use crate::base::error::Result;
 use crate::base::key_slot::SLOTS;
 use crate::client::Client;
@@ -79,20 +81,18 @@ impl KeySources {
         }
 
         // The seed's list may be out of date, so count the slots that the masters claim themselves.
-        let mut is_covered = vec![false; usize::from(SLOTS)];
+        let mut uncovered: BTreeSet<u16> = (0..SLOTS).collect();
         for master in self.servers.iter().flat_map(|server| &server.master) {
             for slot in master.slots.iter().cloned().flatten() {
-                if let Some(is_covered) = is_covered.get_mut(usize::from(slot)) {
-                    *is_covered = true;
-                }
+                uncovered.remove(&slot);
             }
         }
 
-        let uncovered = is_covered.iter().filter(|is_covered| !**is_covered).count();
-        if uncovered > 0 && self.gaps.is_empty() {
+        if !uncovered.is_empty() && self.gaps.is_empty() {
             self.gaps.push(format!(
-                "the keys of {uncovered} slots that no master serves; examine the cluster with \
-                 redis-cli --cluster check"
+                "the keys of {} slots that no master serves; examine the cluster with \
+                 redis-cli --cluster check",
+                uncovered.len()
             ));
         }
         Ok(())

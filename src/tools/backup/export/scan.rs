@@ -15,7 +15,7 @@ use super::redis_reader::{FetchedValue, read_values};
 use super::unexpected_reply_error;
 use crate::base::error::{Error, Result};
 use crate::client::Client;
-use crate::tools::common::server_info::{info, request_ok, room_before_eviction};
+use crate::tools::common::server_info::{info, room_before_eviction, select};
 use crate::tools::common::sources::KeySource;
 
 /// Writes the keys of all `servers`, one database after the other.
@@ -38,7 +38,7 @@ pub(super) fn scan_servers(
         }
 
         for server in servers.iter_mut() {
-            request_ok(&mut server.client, &[b"SELECT", database.to_string().as_bytes()])?;
+            select(&mut server.client, database)?;
             scan_selected_database(server, output)?;
         }
     }
