@@ -193,16 +193,20 @@ pub(super) fn format_table(
         groups.push(RequestGroup::Total);
     }
 
+    let mut has_inconclusive_ratio = false;
     for group in groups {
         for server in servers {
             table += &format_server_rows(server, group, round_count);
         }
-        if let [first, second] = servers {
-            table += &format_ratio_row(first, second, group, round_count);
+        if let [first, second] = servers
+            && let Some(ratios) = compare_medians(first, second, group, round_count)
+        {
+            has_inconclusive_ratio |= ratios.contains(&None);
+            table += &format_row("ratio", group.name(), ratios.map(format_ratio));
         }
     }
 
-    if table.contains(INCONCLUSIVE) {
+    if has_inconclusive_ratio {
         table += "~: the difference between the two servers may be noise\n";
     }
 
@@ -252,17 +256,18 @@ fn format_server_rows(server: &ServerStats, group: RequestGroup, round_count: u3
     rows
 }
 
-/// Formats the medians of the first server divided by those of the second.
-fn format_ratio_row(
+/// Divides the medians of the first server by those of the second, unless one has no such requests.
+/// A column has no ratio if the difference may be noise.
+fn compare_medians(
     first: &ServerStats,
     second: &ServerStats,
     group: RequestGroup,
     round_count: u32,
-) -> String {
+) -> Option<[Option<f64>; COLUMNS.len()]> {
     let first_rounds = first.rounds(group);
     let second_rounds = second.rounds(group);
     if first_rounds.is_empty() || second_rounds.is_empty() {
-        return String::new();
+        return None;
     }
 
     // A single round says nothing about how much the results vary.
@@ -271,13 +276,17 @@ fn format_ratio_row(
     let ratios = COLUMNS.map(|column| {
         let first_range = MinMedianMax::new(first_rounds, &column);
         let second_range = MinMedianMax::new(second_rounds, &column);
-        if is_noise_known && !first_range.overlaps(&second_range) {
-            format!("{:.2}", first_range.median / second_range.median)
-        } else {
-            INCONCLUSIVE.to_string()
-        }
+        let is_conclusive = is_noise_known && !first_range.overlaps(&second_range);
+        is_conclusive.then(|| first_range.median / second_range.median)
     });
-    format_row("ratio", group.name(), ratios)
+    Some(ratios)
+}
+
+fn format_ratio(ratio: Option<f64>) -> String {
+    match ratio {
+        Some(ratio) => format!("{ratio:.2}"),
+        None => INCONCLUSIVE.to_string(),
+    }
 }
 
 fn format_row(label: &str, command: &str, cells: [String; COLUMNS.len()]) -> String {
