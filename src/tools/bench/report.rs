@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::requests::RequestKind;
 use crate::base::metrics::Histogram;
 use crate::config::options::BenchOptions;
+use crate::protocol::json;
 
 /// The report points out a server that reaches less than this fraction of `--rate`. It is below 1
 /// because a round lasts until its last reply, which always lowers the measured rate a little.
@@ -298,12 +299,11 @@ fn format_row(label: &str, command: &str, cells: [String; COLUMNS.len()]) -> Str
 pub(super) fn format_json(servers: &[ServerStats]) -> String {
     let mut objects = Vec::new();
     for server in servers {
-        let mut fields = vec![format!("\"server\":{:?}", server.address)];
+        let mut fields = vec![("server", json::string(&server.address))];
         for group in [RequestGroup::Reads, RequestGroup::Writes, RequestGroup::Total] {
-            let rounds = format_json_rounds(server.rounds(group));
-            fields.push(format!("\"{}\":{rounds}", group.name()));
+            fields.push((group.name(), format_json_rounds(server.rounds(group))));
         }
-        objects.push(format!("{{{}}}", fields.join(",")));
+        objects.push(json::object(fields));
     }
 
     format!("[{}]\n", objects.join(",\n "))
@@ -315,10 +315,10 @@ fn format_json_rounds(rounds: &[RoundStats]) -> String {
     for column in COLUMNS {
         // The `Debug` format of a list of finite numbers is valid JSON.
         let values: Vec<f64> = rounds.iter().map(column.value).collect();
-        fields.push(format!("\"{}\":{values:?}", column.json_name));
+        fields.push((column.json_name, format!("{values:?}")));
     }
 
-    format!("{{{}}}", fields.join(","))
+    json::object(fields)
 }
 
 #[cfg(test)]
