@@ -11,6 +11,7 @@ pub mod base {
     pub use crate::base::dates::log_time;
     pub use crate::base::invisible::escape_control_chars;
     pub use crate::base::limits::escape_text;
+    pub use crate::base::locks::spawn;
     pub use crate::base::log_queue::LogQueue;
     pub use crate::base::platform::{
         end_if_stopped_by_hang_up, handle_fatal_signals_if_pid_1, isolate_from_terminal_signals,
