@@ -1,6 +1,6 @@
 //! Nodes that `run_server.sh` starts on the ports 8080 to 8082 do not always form a cluster. They
-//! then say so in one line, with what would make one. A stopping node also says how to undo a join
-//! that has become a burden. All of that advice works.
+//! then say so in one line, with what would make one. A stopping node also says what to do about
+//! writes that no peer has. All of that advice works.
 
 use std::fs;
 
@@ -109,23 +109,6 @@ fn a_raft_node_that_starts_first_says_which_node_to_start() {
     let _first = start_on_disk(&machine, &directories, 8080, &["--raft"]);
 
     wait_for_text("OK", || machine.query(8081, "PUT name Ada"));
-}
-
-#[test]
-fn a_stop_that_has_waited_for_a_dead_in_memory_member_says_how_to_forget_it() {
-    let Some(machine) = ScriptMachine::create() else { return };
-    let directories = TempDir::new().unwrap();
-    let first = start_on_disk(&machine, &directories, 8080, &[]);
-    machine.join("8081 --peer localhost:8080", "Ada").kill();
-    assert_eq!(machine.query(8080, "PUT name Grace"), "OK\n");
-
-    let log = stop(first);
-
-    let command = rest_of_line(&log, "start it again and run ");
-    assert!(!command.contains(':'), "another node may have that address by then: {command}");
-    let _first = start_on_disk(&machine, &directories, 8080, &[]);
-    assert_eq!(machine.query(8080, command), "OK\n");
-    wait_for_text("1\n", || machine.query(8080, "INCR visits"));
 }
 
 /// A member with a directory can come back, and a `--peer` can be replaced. Either would then get
