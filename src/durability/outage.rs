@@ -16,12 +16,10 @@ use std::sync::atomic::Ordering;
 use log::warn;
 
 use super::compactor::Compactor;
-use super::files::{BLOCK_BYTES, try_writing};
+use super::files::{BLOCK_BYTES, MIB, try_writing};
 use super::reserve::{self, estimate_snapshot_bytes};
 use super::write_ahead_log::WriteAheadLog;
 use crate::base::error::Result;
-
-const MIB: u64 = 1024 * 1024;
 
 /// How many snapshots must fail before a log resumes without one. Meanwhile, each of the nodes that
 /// share a full disk can try its snapshot in the reserves that all of them have given up.
