@@ -250,7 +250,7 @@ fn each_transaction_command_gets_the_expected_reply() {
          MULTI; NONSENSE        -> +OK; -ERR unknown command 'NONSENSE', with args beginning with:…
          SET never x; EXEC      -> +QUEUED; {ABORTED}
          MULTI; GET; EXEC       -> +OK; -ERR wrong number of arguments for 'get' command; {ABORTED}
-         MULTI; HELLO 3; DISCARD              -> +OK; {NOT_ALLOWED}; +OK
+         MULTI; HELLO 3; DISCARD              -> +OK; {NOT_ALLOWED}: HELLO …; +OK
          MULTI; SET never x; RESET; GET never -> +OK; +QUEUED; +RESET; nil
          MULTI; EXEC                          -> +OK; []
          # Even the client's own write to a watched key aborts its transaction.
