@@ -17,25 +17,61 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use log::warn;
 
-use super::Node;
-use super::transaction::ClientRequest;
-use crate::base::error::Error;
+use super::transaction::{ClientRequest, exec_abort_error};
+use super::{Node, PeerStatus};
+use crate::base::error::{Code, Error};
+
+/// Explains why a node in eventual mode refuses a `WATCH` or a transaction once it has peers.
+const NEEDS_RAFT: &str = "WATCH, and commands that depend on the old value (such as \
+    INCR or SET NX), need --raft on a node that has peers, even inside MULTI; nothing was changed. \
+    To use them, export the data, and run all nodes with --raft";
 
 impl Node {
     /// Returns the error for a request that would watch a key, and warns if it is the first refusal
     /// of its kind.
     #[cold]
     pub(crate) fn refuse_watch(&self, kind: ClientRequest) -> Error {
+        if kind != ClientRequest::Transaction {
+            return self.refuse_writes(kind);
+        }
+
         self.refusal_warnings.warn_once(kind);
-        kind.watch_error(&self.peers())
+        Error::refused(format!("WATCH is not supported: {NEEDS_RAFT}"))
     }
 
     /// Like [`Self::refuse_watch`], for writes that depend on old values.
     #[cold]
     pub(crate) fn refuse_writes(&self, kind: ClientRequest) -> Error {
         self.refusal_warnings.warn_once(kind);
-        kind.write_error(&self.peers())
+
+        match kind {
+            ClientRequest::Transaction => exec_abort_error(&format!(": {NEEDS_RAFT}")),
+            ClientRequest::Script => Error::nothing_changed(
+                Code::General,
+                "scripts need --raft on a node that has peers, because another node could change \
+                 the same keys at the same time. To use them, export the data, and run all nodes \
+                 with --raft",
+            ),
+            ClientRequest::Command => needs_raft_error(&self.peers()),
+        }
     }
+}
+
+/// Returns the error for a read-modify-write on a node in eventual mode that has peers.
+fn needs_raft_error(peers: &[PeerStatus]) -> Error {
+    // Name a peer, because the operator may not know that the node has any.
+    let example = match peers.first() {
+        Some(peer) => format!(" such as {}", peer.address),
+        None => String::new(),
+    };
+    Error::not_stored(
+        Code::General,
+        format!(
+            "a node with peers{example} refuses this, because two nodes could do it at the same \
+             time; export the data and start all nodes with --raft, or remove peers that are gone \
+             with PEER FORGET"
+        ),
+    )
 }
 
 /// Remembers the kinds of request about which a node has warned.
