@@ -16,7 +16,7 @@ const TTL_MS_MAX: i64 = i64::MAX - (1 << 48);
 
 /// The four ways in which a client can write an expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TimeFormat {
+pub enum TimeFormat {
     /// Seconds from now, as in `EX`.
     Seconds,
     /// Milliseconds from now, as in `PX`.

@@ -49,7 +49,7 @@ fn describe_command(spec: &CommandSpec) -> OpResult {
     };
 
     let mut key_specifications = Vec::new();
-    if has_fixed_keys(spec) {
+    if spec.has_fixed_keys() {
         key_specifications.push(key_specification(spec));
     }
 
@@ -70,12 +70,6 @@ fn describe_command(spec: &CommandSpec) -> OpResult {
         OpResult::List(key_specifications),
         OpResult::List(subcommands),
     ])
-}
-
-/// Whether the command has keys at positions that the table knows. This is not so for `EVAL`, where
-/// an argument gives the number of keys.
-fn has_fixed_keys(spec: &CommandSpec) -> bool {
-    spec.keys.step > 0
 }
 
 /// Describes the positions of a command's keys as a Redis 7 *key specification*.
@@ -105,7 +99,7 @@ fn simple_string_list(strings: &[&str]) -> OpResult {
 
 /// Builds a command's entry in the map of `COMMAND DOCS`.
 fn document_command(spec: &CommandSpec) -> (String, OpResult) {
-    let group = if has_fixed_keys(spec) { "string" } else { "server" };
+    let group = if spec.has_fixed_keys() { "string" } else { "server" };
     let (usage, summary) = spec.usage_and_summary();
 
     let mut fields = vec![("summary".into(), summary.into()), ("group".into(), group.into())];
@@ -136,7 +130,7 @@ fn extract_keys(request: Args) -> Result<OpResult> {
         return Ok(keys.map(|key| OpResult::Bytes(key.into())).collect());
     }
 
-    if !has_fixed_keys(spec) {
+    if !spec.has_fixed_keys() {
         return Err(Error::refused("The command has no key arguments"));
     }
     if !has_valid_arity {
