@@ -77,7 +77,7 @@ impl Evaluator<'_> {
     /// `redis.error_reply(message)`. The first word of an error is its code, so a message that is
     /// a single word gets the code `ERR`.
     pub fn error_reply(&mut self, message: &[u8]) -> Result<Value> {
-        let message = message.strip_prefix(b"-").unwrap_or(message);
+        let message = message.trim_prefix(b"-");
         let code: &[u8] = if message.contains(&b' ') { b"" } else { b"ERR " };
         self.single_field_table("err", &[code, message].concat())
     }

@@ -156,7 +156,7 @@ pub(super) fn parse_number(bytes: &[u8], base: u32) -> Option<f64> {
     }
 
     let text = std::str::from_utf8(bytes.trim_ascii()).ok()?;
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['-', '+']);
     let hex_digits = unsigned.strip_prefix("0x").or_else(|| unsigned.strip_prefix("0X"));
 
     let magnitude = match hex_digits {

@@ -100,18 +100,7 @@ struct HttpHeader<'a> {
 impl<'a> HttpRequest<'a> {
     /// Creates a complete request without headers, such as one that another node has passed on.
     pub(crate) fn without_headers(method: &'a [u8], target: &'a [u8], body: &'a [u8]) -> Self {
-        HttpRequest {
-            method,
-            target,
-            headers: Vec::new(),
-            body: Some(body),
-            len: body.len(),
-            is_http_1_1: false,
-            wants_continue: false,
-            keep_alive: false,
-            wait: Duration::ZERO,
-            long_poll_expired: false,
-        }
+        HttpRequest { method, target, body: Some(body), len: body.len(), ..Default::default() }
     }
 
     /// Adds a header, whose name must be given in lower case.
