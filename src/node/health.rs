@@ -3,17 +3,11 @@
 //! A node whose disk is full still accepts connections, so a load balancer that only checks the
 //! port would keep sending it writes. The *readiness probe* `/readyz` fails instead, and lists the
 //! reasons. A node that is not ready still serves requests, except for long polls.
-//!
-//! Replication sees only symptoms, such as "no other node can connect", and suggests checking the
-//! network. But if all of this node's connections are in use, that is why no peer can connect, and
-//! the operator would search the firewall in vain. So a node that has a problem of its own reports
-//! the symptom without that advice.
 
 use super::{Node, PeerStatus};
 use crate::base::clock::{self, TOLERANCE_MS};
 use crate::base::error::{Code, Error, Result};
 use crate::base::metrics;
-use crate::base::reason::Cause;
 use crate::base::startup_status;
 use crate::peers::link::status::RaftPeer;
 
@@ -26,7 +20,6 @@ impl Node {
     /// `peers` is the result of [`Node::peers`], which most callers need anyway.
     pub fn reasons_not_ready(&self, peers: &[PeerStatus]) -> Vec<String> {
         let mut reasons = self.own_problems();
-        let has_own_problem = !reasons.is_empty();
 
         if !self.serving.is_open() {
             reasons.push("starting: waiting for the first response from each peer".into());
@@ -46,7 +39,7 @@ impl Node {
         // refusal, which tells the operator what to fix.
         if self.configuration.raft.is_on
             && !reasons.is_empty()
-            && let Some(peer) = find_relevant_refusal(peers, has_own_problem)
+            && let Some(peer) = find_relevant_refusal(peers)
         {
             reasons.push(format!("{}: {}", peer.address, peer.state));
         }
@@ -55,16 +48,7 @@ impl Node {
 
     /// Returns the reasons not to be ready that the replication mode gives.
     pub(super) fn replication_problems(&self, peers: &[PeerStatus]) -> Vec<String> {
-        let mut problems = Vec::new();
-        for reason in self.replicator.reasons_not_ready(peers) {
-            let is_advice_a_guess = reason.cause() == Cause::Unknown;
-            if is_advice_a_guess && !self.own_problems().is_empty() {
-                problems.push(reason.symptom().into());
-            } else {
-                problems.push(reason.to_string());
-            }
-        }
-        problems
+        self.replicator.reasons_not_ready(peers).iter().map(ToString::to_string).collect()
     }
 
     /// Returns the reasons not to be ready that have nothing to do with other nodes.
@@ -153,18 +137,16 @@ impl Node {
 }
 
 /// Returns a peer whose refusal may be why this Raft node is not ready.
-fn find_relevant_refusal(peers: &[PeerStatus], has_own_problem: bool) -> Option<&PeerStatus> {
+fn find_relevant_refusal(peers: &[PeerStatus]) -> Option<&PeerStatus> {
     let reaches_leader = peers.iter().any(|peer| {
         let is_leader = peer.raft.as_ref().is_some_and(RaftPeer::is_leader);
         is_leader && peer.is_live()
     });
 
     // A seed only leads this node to its cluster, so a wrong one is harmless after that.
-    let may_blame_seed = !reaches_leader && !has_own_problem;
-
     peers.iter().find(|peer| {
         let is_seed = peer.id.is_none();
-        peer.is_refused() && (!is_seed || may_blame_seed)
+        peer.is_refused() && (!is_seed || !reaches_leader)
     })
 }
 
@@ -192,15 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusing_seed_is_blamed_only_while_nothing_else_explains_the_wait() {
+    fn a_refusing_seed_is_blamed_only_until_the_leader_is_reached() {
         let seed = peer(None, "unknown", PeerState::refused("check --peer"));
         let voter = peer(Some(3), "voter", PeerState::refused("wrong password"));
         let leader = peer(Some(2), "leader", PeerState::Live);
 
         let only_seed = [seed.clone()];
-        assert!(find_relevant_refusal(&only_seed, false).is_some());
-        assert!(find_relevant_refusal(&only_seed, true).is_none());
-        assert!(find_relevant_refusal(&[seed, leader.clone()], false).is_none());
-        assert!(find_relevant_refusal(&[voter, leader], true).is_some());
+        assert!(find_relevant_refusal(&only_seed).is_some());
+        assert!(find_relevant_refusal(&[seed, leader.clone()]).is_none());
+        assert!(find_relevant_refusal(&[voter, leader]).is_some());
     }
 }
