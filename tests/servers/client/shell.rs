@@ -206,12 +206,7 @@ fn one_command_prints_the_bare_result() {
         ("SET lock NX GET", 0, "first\n", ""),
         ("help get", 0, "Usage: GET <key>\nread a value\n", ""),
         ("help jump", 1, "Unknown command: JUMP\nHELP lists the commands\n", ""),
-        (
-            "JUMP high",
-            1,
-            "",
-            "Error: unknown command 'JUMP'; HELP at the prompt lists the commands\n",
-        ),
+        ("JUMP high", 1, "", "Error: unknown command 'JUMP'; HELP lists the commands\n"),
     ] {
         run_client(server.port, command).expect(code, stdout, stderr);
     }
