@@ -114,7 +114,7 @@ fn a_raft_node_that_starts_first_says_which_node_to_start() {
 /// A member with a directory can come back, and a `--peer` can be replaced. Either would then get
 /// the writes.
 #[test]
-fn a_stop_does_not_advise_forgetting_a_member_that_may_still_get_its_writes() {
+fn a_stop_advises_a_restart_for_a_member_that_may_still_get_its_writes() {
     in_threads(2, |index| {
         let Some(machine) = ScriptMachine::create() else { return };
         let directories = TempDir::new().unwrap();
