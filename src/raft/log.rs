@@ -210,6 +210,14 @@ mod tests {
         assert_eq!(terms, [None, Some(1), Some(1), Some(3), None]);
     }
 
+    #[test]
+    fn a_term_begins_at_its_first_entry_that_is_still_in_memory() {
+        let mut log = example_log();
+        log.push(entry(8, 3));
+
+        assert_eq!([1, 2, 3].map(|term| log.first_index_of_term(term)), [5, 6, 7]);
+    }
+
     /// Where `usize` has 32 bits, a cast would turn this index into that of the first entry.
     #[test]
     fn an_index_far_beyond_the_log_has_no_entry() {
