@@ -1,8 +1,12 @@
 //! How a new node asks to join a cluster, and what it tells its operator meanwhile.
 
+use std::sync::mpsc;
+
 use super::links::{FOLLOWER_TERM, follower_of_node_2};
 use super::*;
+use crate::base::test_logger::on_warning;
 use crate::consensus::link_protocol::RaftLinkProtocol;
+use crate::consensus::member_changes::add_learner;
 use crate::peers::identity::LinkId;
 use crate::peers::link::protocol::{LinkProtocol, ProtocolStep};
 use crate::peers::link::status::PeerHandle;
@@ -43,6 +47,19 @@ fn a_node_that_joins_during_a_handshake_repeats_its_hello_at_once() {
     protocol.on_handshake(0, &hello_from(2));
 
     assert_eq!(protocol.choose_step(0).expect("a step"), ProtocolStep::Handshake);
+}
+
+/// A new node greets every member, and only the leader can add it. That is no cause for alarm.
+#[test]
+fn a_follower_does_not_warn_of_a_node_that_asks_to_join() {
+    let node = TestNode::start(&ModelDisk::default());
+    node.append(&append_request(1, LOG_START, 1, &[first_entry(1)])).expect("accepted");
+    let (sender, warnings) = mpsc::channel();
+    on_warning(move |warning| sender.send(warning).expect("the test is still running"));
+
+    add_learner(&node.consensus.driver, &Hello { cluster_id: None, ..hello_from(4) });
+
+    assert_eq!(warnings.try_recv().ok(), None);
 }
 
 /// Returns an empty node that a leader has reached, but has sent no entry.
