@@ -3,7 +3,7 @@
 //! Node B dials A. The thread of that connection looks B up in A's member list, and registers the
 //! connection. A's link to B then reads B's address from the same list. Both modes need this state
 //! in the same form, so each owns one [`PeerTable`], and lends it to this module. A function that
-//! takes only the table therefore does the same in both modes.
+//! takes only the table never calls into the mode.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,8 @@ use crate::base::locks::lock;
 pub struct PeerTable {
     /// This node's identity, its seeds, its members and its bans.
     pub members: Mutex<MemberList>,
-    /// This node's links. The mode keeps one for each entry of the member list.
+    /// This node's links, one for each entry of the member list. Eventual mode stores more about
+    /// each link, so it copies these from its own list.
     pub(crate) links: Mutex<BTreeMap<LinkId, Arc<PeerHandle>>>,
     /// The connections that peers have opened to this node.
     pub inbound: InboundTable,

@@ -1,6 +1,6 @@
 //! A former leader tells its followers that it no longer leads.
 //!
-//! This only speeds up the next election, so you can skip this file at first.
+//! Raft's safety does not depend on this, so you can skip this file at first.
 //!
 //! Leader A steps down, but follower B does not hear of it: A's disk has failed, or A
 //! [abstains](super::abstention), or B cannot reach A's successor. A's idle link still sends bytes
@@ -41,7 +41,8 @@ impl Replica {
         };
     }
 
-    /// Returns the term about which to send `peer` a notice, if that is due.
+    /// Returns the term about which to send `peer` a notice, if that is due. It stays due until
+    /// the reply arrives. A link has one request in flight at a time, so it is not sent twice.
     pub fn due_notice(&self, peer: NodeId) -> Option<Term> {
         // A leader that resigns, or steps down because of its disk, has no successor to wait for.
         let is_urgent = self.has_resigned() || self.disk_failure.is_some();
