@@ -79,18 +79,27 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Returns whether `operation` computes an expiry, or uses a value whose expiry is in doubt.
+    /// Returns whether `operation` computes an expiry, or uses a value that may have expired.
     /// `GETEX k PERSIST` would return such a value, and even keep it for good.
     #[cold]
     fn needs_time(&self, operation: &Operation) -> bool {
+        if operation.has_relative_expiry() {
+            return true;
+        }
+
         // `DEL` removes the value whether or not that has expired, so a user can still log out.
-        let ignores_value =
-            operation.is_blind_write() || *operation == Operation::delete(operation.key);
+        if operation.is_blind_write() || *operation == Operation::delete(operation.key) {
+            return false;
+        }
+
+        // A Raft leader may find the value in an entry that has not reached the store yet.
+        if self.node.configuration.raft.is_on {
+            return true;
+        }
 
         let expiry_ms =
             self.node.store.with_entry(operation.key, |entry| entry?.record().expiry_ms);
-        let is_in_doubt = clock::global().now_bounds().is_in_doubt(expiry_ms);
-        operation.has_relative_expiry() || (is_in_doubt && !ignores_value)
+        clock::global().now_bounds().is_in_doubt(expiry_ms)
     }
 
     /// Records that the batch has written, so that a failed commit has an unknown outcome.

@@ -155,6 +155,24 @@ fn after_a_suspend_a_raft_node_that_reaches_no_peer_serves_no_value_that_may_hav
     connection.check("GET k; MGET k missing -> 'v'; ['v', nil]");
 }
 
+/// A leader also evaluates a request against entries that it has yet to apply. So a key that its
+/// store lacks may have a value, which may have expired.
+#[test]
+fn after_a_suspend_a_raft_write_that_uses_a_value_waits_for_a_peers_clock() {
+    let Some(clock) = WrongClock::create(0) else { return };
+    let mut cluster =
+        RaftCluster::from_nodes([Node::raft(), Node::raft()].map(|node| clock.attach_to(node)));
+    cluster.nodes[1].kill();
+    wait_until_lost(&cluster[0], cluster[1].port);
+    let mut connection = cluster[0].connect();
+
+    clock.set_ahead(DAY_MS);
+
+    for request in ["GETEX unapplied PERSIST", "MULTI; GET unapplied; EXEC"] {
+        assert_like(connection.query(request), "…-CLUSTERDOWN …after a suspend…");
+    }
+}
+
 /// Each read is the first request after a suspend, and usually comes before a peer's clock.
 #[test]
 fn no_read_returns_a_value_that_has_expired_during_a_suspend() {
