@@ -47,6 +47,11 @@ impl TestMachine {
     }
 }
 
+/// Records the reply of a peer that was asked after the clock's last jump.
+fn add_sample(clock: &ClusterClock, address: &str, wall_ms: u64) {
+    clock.record_sample(address, wall_ms, clock.jumps());
+}
+
 /// Returns a machine and its clock, whose peers "1", "2", … have all reported the same time.
 fn clock_with_peers(peer_count: u64) -> (TestMachine, ClusterClock) {
     let machine = TestMachine::default();
@@ -54,9 +59,21 @@ fn clock_with_peers(peer_count: u64) -> (TestMachine, ClusterClock) {
 
     let clock = ClusterClock::new(Box::new(machine.clone()));
     for peer in 1..=peer_count {
-        clock.record_sample(&peer.to_string(), machine.wall_ms());
+        add_sample(&clock, &peer.to_string(), machine.wall_ms());
     }
     (machine, clock)
+}
+
+#[test]
+fn a_sample_from_before_a_suspend_does_not_confirm_the_old_time() {
+    let (machine, clock) = clock_with_peers(1);
+    let jumps = clock.jumps();
+    let peer_ms = machine.wall_ms();
+
+    machine.jump(HOUR_MS);
+    clock.record_sample("1", peer_ms, jumps);
+
+    assert!(!clock.is_reliable());
 }
 
 #[test]
@@ -68,14 +85,14 @@ fn after_a_suspend_one_peer_corrects_the_time_and_half_of_the_members_confirm_it
 
         for answered in 1..=peer_count {
             assert_eq!(clock.upper_bound_ms(), machine.wall_ms());
-            clock.record_sample(&answered.to_string(), machine.wall_ms());
+            add_sample(&clock, &answered.to_string(), machine.wall_ms());
             assert_eq!(clock.now_ms(), machine.wall_ms(), "{answered} of {peer_count}");
             assert_eq!(clock.is_confirmed(), answered >= (peer_count / 2).max(1));
         }
 
         // This time the local clock was merely set, as the first sample shows.
         machine.jump(-HOUR_MS);
-        clock.record_sample("1", machine.skewed_ms(HOUR_MS));
+        add_sample(&clock, "1", machine.skewed_ms(HOUR_MS));
         assert_eq!(clock.now_ms(), machine.skewed_ms(HOUR_MS));
     }
 }
@@ -135,7 +152,7 @@ fn a_time_that_counts_as_reliable_is_correct_after_any_suspend() {
             let peer = random.below(peer_count + 1);
             match random.below(4) {
                 0 => machine.jump(2 * TOLERANCE_MS + random.below(HOUR_MS as u64) as i64),
-                1 if peer > 0 => clock.record_sample(&peer.to_string(), machine.wall_ms()),
+                1 if peer > 0 => add_sample(&clock, &peer.to_string(), machine.wall_ms()),
                 2 if peer > 0 => clock.clear_sample(&peer.to_string()),
                 _ => machine.advance(random.below(40_000) as i64),
             }
@@ -157,8 +174,8 @@ fn a_tie_keeps_the_established_time_or_else_picks_the_earlier_clock() {
         let just_started = ClusterClock::new(Box::new(machine.clone()));
         let earlier_ms = machine.skewed_ms(peer_skew_ms.min(0));
 
-        established.record_sample("1", machine.skewed_ms(peer_skew_ms));
-        just_started.record_sample("1", machine.skewed_ms(peer_skew_ms));
+        add_sample(&established, "1", machine.skewed_ms(peer_skew_ms));
+        add_sample(&just_started, "1", machine.skewed_ms(peer_skew_ms));
         assert_eq!(established.now_ms(), machine.wall_ms());
         assert_eq!(just_started.now_ms(), earlier_ms);
 
@@ -178,13 +195,13 @@ fn a_single_clock_does_not_outvote_absent_members() {
     machine.advance(2 * CONFIRMATION_TIMEOUT_MS);
 
     // A peer returns with a wrong clock.
-    clock.record_sample("2", machine.skewed_ms(-HOUR_MS));
+    add_sample(&clock, "2", machine.skewed_ms(-HOUR_MS));
     assert_eq!(clock.now_ms(), machine.wall_ms());
     clock.clear_sample("2");
 
     // The local clock is set back. One sample shows that the machine was not suspended.
     machine.jump(-HOUR_MS);
-    clock.record_sample("1", machine.skewed_ms(HOUR_MS));
+    add_sample(&clock, "1", machine.skewed_ms(HOUR_MS));
     machine.advance(2 * CONFIRMATION_TIMEOUT_MS);
     assert_eq!(clock.now_ms(), machine.skewed_ms(HOUR_MS));
 }
@@ -194,7 +211,7 @@ fn a_node_that_has_long_run_alone_keeps_its_time_when_a_peer_joins() {
     let (machine, clock) = clock_with_peers(0);
     machine.advance(2 * CONFIRMATION_TIMEOUT_MS);
 
-    clock.record_sample("new", machine.skewed_ms(-HOUR_MS));
+    add_sample(&clock, "new", machine.skewed_ms(-HOUR_MS));
     assert_eq!(clock.now_ms(), machine.wall_ms());
 }
 
@@ -202,8 +219,8 @@ fn a_node_that_has_long_run_alone_keeps_its_time_when_a_peer_joins() {
 fn the_upper_bound_covers_both_halves_of_an_even_split() {
     let (machine, clock) = clock_with_peers(3);
     let ahead_ms = machine.skewed_ms(HOUR_MS);
-    clock.record_sample("1", ahead_ms);
-    clock.record_sample("2", ahead_ms);
+    add_sample(&clock, "1", ahead_ms);
+    add_sample(&clock, "2", ahead_ms);
 
     assert_eq!(clock.now_ms(), machine.wall_ms());
     assert_eq!(clock.upper_bound_ms(), ahead_ms);
@@ -304,7 +321,7 @@ impl SimulatedCluster {
 
         for peer in self.reachable_nodes() {
             if peer.address != node.address {
-                node.clock.record_sample(&peer.address, peer.machine.wall_ms());
+                add_sample(&node.clock, &peer.address, peer.machine.wall_ms());
             }
         }
 
