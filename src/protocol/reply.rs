@@ -3,11 +3,12 @@
 //! `GET` finds no value. That one result is `NOT_FOUND` in the line protocol, `$-1` in RESP2 and
 //! `_` in RESP3. The [`ReplyEncoder`] hides such differences from the code that executes commands.
 
-use core::fmt::NumBuffer;
-
 use super::ReplyFormat;
 use crate::base::error::{Error, Refusal};
 use crate::command::operation::OpResult;
+
+/// The length of the longest integer line: a type byte, the 20 characters of `i64::MIN`, and CRLF.
+const INTEGER_LINE_BYTES_MAX: usize = 23;
 
 /// Appends encoded replies to a buffer.
 pub(crate) struct ReplyEncoder<'a> {
@@ -166,16 +167,33 @@ impl ReplyEncoder<'_> {
         }
     }
 
-    /// Writes a line such as `$5\r\n`. A `GET` in RESP does this, so the digits come from
-    /// `format_into`, which is faster than `write!`.
+    /// Writes a line such as `$5\r\n`. A `GET` in RESP does this, so the digits are produced
+    /// by hand, which is faster than `write!`.
     #[inline(always)]
     fn prefixed_integer(&mut self, type_byte: u8, number: i64) {
-        let mut buffer = NumBuffer::new();
-        let digits = number.format_into(&mut buffer);
+        // Division yields the last digit first, so fill the line from its end.
+        let mut line = [0; INTEGER_LINE_BYTES_MAX];
+        let mut start = line.len() - 2;
+        line[start..].copy_from_slice(b"\r\n");
 
-        self.out.push(type_byte);
-        self.out.extend(digits.bytes());
-        self.out.extend_from_slice(b"\r\n");
+        let mut remaining = number.unsigned_abs();
+        loop {
+            start -= 1;
+            line[start] = b'0' + (remaining % 10) as u8;
+            remaining /= 10;
+            if remaining == 0 {
+                break;
+            }
+        }
+
+        if number < 0 {
+            start -= 1;
+            line[start] = b'-';
+        }
+        start -= 1;
+        line[start] = type_byte;
+
+        self.out.extend_from_slice(&line[start..]);
     }
 }
 
