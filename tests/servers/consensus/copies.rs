@@ -55,6 +55,9 @@ fn a_founder_that_has_lost_the_promotion_of_its_peer_is_refused() {
     let mut cluster = RaftCluster { nodes: vec![founder] };
     cluster.add(Node::raft().with(&[FAST_ELECTIONS]));
     cluster.wait_for_voters(2);
+
+    // Only a frame that is written after the promotion's fsync shows that it was on disk.
+    cluster.wait_until_converged();
     cluster.put("witness", "value");
     cluster.wait_until_converged();
     cluster[0].kill();
