@@ -1,11 +1,12 @@
 # Formatting, clippy, the conventions and `cargo test` report first. Then .ci/run follows. These two jobs
 # deny warnings, so they use one version of Rust. The weekly run also tries the newest. It gives each
-# slow step a job of its own, so that each has its own time limit and no failure hides another.
+# slow step a job of its own, so that each has its own time limit.
 name: checks
 on:
   # A branch with a pull request would otherwise be checked twice.
   push:
     branches: [main]
+    tags: ["**"]
   pull_request:
   workflow_dispatch:
   schedule:
@@ -34,8 +35,9 @@ jobs:
       # With CI=true, a test fails if it has to skip a check. The job `checks` has what those tests need.
       - run: env -u CI cargo test --locked --no-fail-fast
 
-  # Lists the arguments of .ci/run, one for each job of `checks`. The empty one runs the default
-  # steps. The others come from the script itself, so a new slow step cannot be left out.
+  # Lists the arguments of .ci/run, one for each job of `checks`. The first is `release` for a tag and
+  # once a week, and otherwise empty. The slow steps come from the script itself, so a new one cannot
+  # be left out.
   plan:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
@@ -45,9 +47,11 @@ jobs:
       - uses: actions/checkout@v5
       - id: list
         run: |
+          first=
           slow=
-          if [ "$GITHUB_EVENT_NAME" = schedule ]; then slow=$(.ci/run --list-slow); fi
-          steps=$(jq --null-input --compact-output --arg slow "$slow" '[""] + ($slow | split("\n"))')
+          if [ "$GITHUB_REF_TYPE" = tag ]; then first=release; fi
+          if [ "$GITHUB_EVENT_NAME" = schedule ]; then first=release slow=$(.ci/run --list-slow); fi
+          steps=$(jq --null-input --compact-output --arg first "$first" --arg slow "$slow" '[$first] + ($slow | split("\n"))')
           echo "steps=$steps" >>"$GITHUB_OUTPUT"
 
   checks:
@@ -90,7 +94,7 @@ jobs:
           restore-keys: checks-${{ matrix.step }}-
       - run: .ci/run ${{ matrix.step }}
       - uses: actions/upload-artifact@v6
-        if: matrix.step == ''
+        if: matrix.step == '' || matrix.step == 'release'
         with:
           name: book
           path: target/book/html

@@ -147,7 +147,7 @@ wrap_code() {
 
 if ! command -v mdbook >/dev/null; then
     echo "The book is built with mdBook, which is not installed. To install it, run:" >&2
-    echo "    cargo install mdbook --version 0.5.2 --locked" >&2
+    echo "    cargo install mdbook --version 0.5.4 --locked" >&2
     echo "Or open src/book/README.md in a Markdown viewer: the pages are the same." >&2
     exit 1
 fi
