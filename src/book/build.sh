@@ -24,7 +24,7 @@ book=target/book
 pages=$book/pages
 sidebar=$pages/SUMMARY.md
 # The target of a link to a file that needs a wrapper. A web address has a colon.
-wrapped_target='[^ :()]+\.(rs|sh|txt|patch)'
+wrapped_target='[^ :()]+\.(rs|sh|txt|patch|yaml|conf|service|dockerfile)'
 
 # mdBook gives each block of code a button that copies all of it, but prompts and output cannot be
 # pasted into a shell. So this filter splits each `console` or `text` block. A command gets a block

@@ -1,5 +1,5 @@
-//! Runs the commands for Docker, Kubernetes and systemd in `src/book/manual/operations.md`, as
-//! ordinary processes. Each container is a network namespace.
+//! Runs the commands for Docker, Kubernetes and systemd in `src/book/manual/operations.md` and in
+//! the files that it offers, as ordinary processes. Each container is a network namespace.
 
 use std::fs;
 use std::path::Path;
@@ -8,13 +8,18 @@ use std::process::Command;
 use kvstore::client::Client;
 
 use crate::common::network::{Network, host};
+use crate::common::sources::read;
 use crate::common::{
-    Node, Server, WAIT_TIMEOUT, assert_like, binary, code_blocks, format_reply, have, query,
-    replication_number, require, run, shell_quote, signal, temp_file_with, wait_for_peers,
+    Node, Server, WAIT_TIMEOUT, assert_has, assert_like, binary, code_blocks, format_reply, have,
+    query, replication_number, require, run, shell_quote, signal, temp_file_with, wait_for_peers,
     wait_for_text, wait_until, wait_until_not_ready, wait_until_ready,
 };
 
 const OPERATIONS: &str = "src/book/manual/operations.md";
+const UNIT: &str = "src/book/manual/deploy/kvstore.service";
+const CONTAINER_FILE: &str = "src/book/manual/deploy/kvstore.dockerfile";
+const COMPOSE_FILE: &str = "src/book/manual/deploy/compose.yaml";
+const MANIFEST: &str = "src/book/manual/deploy/kubernetes.yaml";
 
 /// The Kubernetes namespace in which the tests pretend to run the pods.
 const NAMESPACE: &str = "production";
@@ -22,8 +27,10 @@ const NAMESPACE: &str = "production";
 #[test]
 fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
     let Some(network) = Network::create(3) else { return };
-    let compose_file = code_blocks(OPERATIONS, "yaml").remove(0);
-    let container_file = code_blocks(OPERATIONS, "dockerfile").remove(0);
+    let compose_file = read(COMPOSE_FILE);
+    let container_file = read(CONTAINER_FILE);
+    assert_has(&compose_file, &format!("{{context: ., dockerfile: {CONTAINER_FILE}}}"));
+
     let variables = container_file.lines().find_map(|line| line.strip_prefix("ENV ")).unwrap();
     let commands: Vec<&str> =
         compose_file.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
@@ -64,7 +71,7 @@ fn the_nodes_of_the_compose_file_form_a_cluster_and_stop_gracefully() {
 
 #[test]
 fn the_compose_file_publishes_its_ports_only_on_loopback() {
-    let compose_file = code_blocks(OPERATIONS, "yaml").remove(0);
+    let compose_file = read(COMPOSE_FILE);
 
     let ports = find_lists(&compose_file, "ports");
 
@@ -79,11 +86,8 @@ fn the_compose_file_publishes_its_ports_only_on_loopback() {
 fn no_example_allows_more_connections_than_a_small_machine_has_threads() {
     // A container on a machine of 1 GB gets about 1,100 threads, and the node needs some itself.
     const CONNECTIONS_MAX: u32 = 1_000;
-    let mut examples = code_blocks(OPERATIONS, "systemd");
-    examples.extend(code_blocks(OPERATIONS, "yaml"));
 
-    assert_eq!(examples.len(), 3, "the unit, the Compose file and the manifest");
-    for example in examples {
+    for example in [UNIT, COMPOSE_FILE, MANIFEST].map(read) {
         let (_, rest) = example.split_once("KVSTORE_MAX_CONNECTIONS").expect("there is a limit");
         let rest_of_line = rest.lines().next().unwrap();
         let digits = rest_of_line.trim_matches(|character: char| !character.is_ascii_digit());
@@ -181,7 +185,7 @@ fn the_pods_of_the_stateful_set_form_a_cluster() {
 /// Returns the manifest's script for the pod `kv-{index}`, with `program` in place of `kvstore`.
 /// It begins by setting `HOSTNAME` and `NAMESPACE`, as Kubernetes would.
 fn pod_script(index: usize, program: &Path) -> String {
-    let manifest = code_blocks(OPERATIONS, "yaml").remove(1);
+    let manifest = read(MANIFEST);
     let (_, from_script) = manifest.split_once("- |\n").expect("the pods have a script");
     let (script, variables) = from_script.split_once("env:").expect("the variables follow it");
 
@@ -287,7 +291,7 @@ fn set_halves_cut(network: &Network, is_cut: bool) {
 #[test]
 #[cfg(unix)]
 fn the_service_starts_with_its_unit_file_and_is_not_restarted_after_a_stop() {
-    let unit = code_blocks(OPERATIONS, "systemd").remove(0);
+    let unit = read(UNIT);
     assert_eq!(find_setting(&unit, "ExecStop="), None);
     assert_eq!(find_setting(&unit, "Restart="), Some("on-failure"));
     assert_eq!(find_setting(&unit, "RestartForceExitStatus="), Some("SIGHUP"));
@@ -314,7 +318,7 @@ fn systemd_accepts_every_line_of_the_unit_file() {
     require!(have("systemd-analyze", "systemd"));
 
     // The program must exist, and its path must have no space, which the target folder's may have.
-    let unit = code_blocks(OPERATIONS, "systemd").remove(0);
+    let unit = read(UNIT);
     assert!(unit.contains(PROGRAM));
     let unit = unit.replace(PROGRAM, "/bin/sh");
 

@@ -8,12 +8,15 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::common::network::Network;
+use crate::common::sources::{read, repository};
 use crate::common::{
     ChildGuard, Server, binary, code_blocks, have, have_client, python, require, run, shell_quote,
     wait_for_text,
 };
 
 const SECURITY: &str = "src/book/manual/security.md";
+const CERTIFICATES_SCRIPT: &str = "src/book/manual/deploy/certificates.sh";
+const STUNNEL_CONFIGURATION: &str = "src/book/manual/deploy/stunnel.conf";
 
 /// The index of the clients' machine. The page's node1 to node3 are the machines 0 to 2.
 const CLIENT_MACHINE: usize = 3;
@@ -29,9 +32,8 @@ impl Machines {
         let network = Network::create(CLIENT_MACHINE + 1)?;
         let machines = Machines { network, folder: tempfile::tempdir().unwrap() };
 
-        let create_certificates = &code_blocks(SECURITY, "sh")[0];
-        let mut shell = Command::new("bash");
-        run(shell.args(["-ec", create_certificates]).current_dir(&machines.folder), "").success();
+        let mut create_certificates = Command::new(repository().join(CERTIFICATES_SCRIPT));
+        run(create_certificates.current_dir(&machines.folder), "").success();
 
         // On the nodes, the names lead into the tunnels, and for clients, to the machines.
         let names = &code_blocks(SECURITY, "hosts")[0];
@@ -51,7 +53,7 @@ impl Machines {
     }
 
     fn start_stunnel(&self, number: usize) -> ChildGuard {
-        let configuration = adapt_to_node(number, &code_blocks(SECURITY, "ini")[0])
+        let configuration = adapt_to_node(number, &read(STUNNEL_CONFIGURATION))
             .replace("/etc/stunnel", &self.folder.path().display().to_string())
             .replace("192.0.2.", "198.18.0.");
         let file = self.path(&format!("stunnel{number}.conf"));
@@ -62,7 +64,7 @@ impl Machines {
     }
 
     fn start_node(&self, number: usize) -> Server {
-        let line = adapt_to_node(number, code_blocks(SECURITY, "sh")[1].trim_end())
+        let line = adapt_to_node(number, code_blocks(SECURITY, "sh")[0].trim_end())
             .replace("/etc/kvstore.password", &self.path("password").display().to_string())
             .replace("kvstore server", &format!("exec {} server", shell_quote(binary().display())));
 
@@ -102,7 +104,7 @@ fn adapt_to_node(number: usize, text: &str) -> String {
 
 /// Returns the page's two commands for clients: the one for `redis-cli`, and the one for `curl`.
 fn client_commands() -> (String, String) {
-    let block = code_blocks(SECURITY, "sh").remove(2);
+    let block = code_blocks(SECURITY, "sh").remove(1);
     let (redis_cli, curl) = block.trim_end().split_once('\n').unwrap();
     (redis_cli.to_string(), curl.to_string())
 }
