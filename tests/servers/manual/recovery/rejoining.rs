@@ -170,6 +170,56 @@ fn a_voter_that_has_lost_its_disk_rejoins() {
     operator.check(&procedure().step(6), &[wiped, healthy, third], &ledger);
 }
 
+#[test]
+#[ignore = "restarts a cluster"]
+fn a_node_returns_to_its_unmounted_directory_in_eventual_mode() {
+    return_to_unmounted_directory(start_linked([(); 3].map(|()| Node::disk())));
+}
+
+#[test]
+#[ignore = "restarts a cluster"]
+fn a_node_returns_to_its_unmounted_directory_in_raft_mode() {
+    return_to_unmounted_directory(start_raft_nodes());
+}
+
+/// The first node starts on an empty mount point while the others are down, and accepts writes. So
+/// each of its two directories has data that the other lacks.
+fn return_to_unmounted_directory(mut nodes: [Node; 3]) {
+    require!(have("awk", "mawk"));
+    let mut operator = Operator::new();
+    let mut ledger = Ledger::default();
+    ledger.write_batch(&nodes[0], "first");
+    for node in &nodes {
+        ledger.wait_until_stored(node);
+    }
+    for node in &mut nodes {
+        node.kill();
+    }
+
+    let [unmounted, others @ ..] = &mut nodes;
+    let volume = unmounted.directory().with_extension("volume");
+    fs::rename(unmounted.directory(), &volume).unwrap();
+    unmounted.seeds.clear();
+    unmounted.options.retain(|option| !option.starts_with("--bootstrap-expect"));
+    unmounted.restart();
+    wait_until_ready(unmounted);
+    ledger.write_batch(unmounted, "stray");
+    for node in others {
+        node.restart();
+    }
+    wait_until_not_ready(unmounted, "possible data loss");
+
+    procedure().assert_says("Keep it running until you have exported them");
+    operator.save(&procedure(), slice::from_mut(unmounted));
+    procedure().assert_says("restart it with the right directory, and go on with step 5");
+    fs::remove_dir_all(unmounted.directory()).unwrap();
+    fs::rename(volume, unmounted.directory()).unwrap();
+    unmounted.restart();
+
+    rescue_from_export(&mut operator, &nodes[0], &nodes[1], &ledger);
+    operator.check(&procedure().step(6), &nodes, &ledger);
+}
+
 /// A power loss takes a committed batch from two nodes, which go on without the third. That one has
 /// an uncommitted entry too, so it cannot export, and only its directory has the batch.
 #[test]
@@ -262,7 +312,7 @@ fn two_of_three_nodes_rejoin_after_forming_their_own_cluster_in_raft_mode() {
     let (mut strays, mut survivors) = split_raft_cluster(3, &mut ledger);
 
     wait_until_not_ready(&survivors[0], "no leader");
-    procedure().step(1).assert_says("none, after `possible data loss` | Follow [Two clusters]");
+    procedure().step(1).assert_says("follow [Two clusters] after `possible data loss`");
     operator.save(&two_clusters.step(2), &mut strays);
 
     two_clusters.step(2).assert_says("[Losing a majority] with its own survivors");
@@ -351,7 +401,7 @@ fn assert_only_named_node_counts(strays: &[Node], survivors: &[Node]) {
 
 /// Follows steps 1 to 4 for `nodes`, given that `healthy` has data.
 pub fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node) {
-    procedure().step(1).assert_says("| a healthy member | Go on with step 2.");
+    procedure().step(1).assert_says("If you find a healthy member, go on with step 2.");
     wait_until_ready(healthy);
 
     procedure().step(1).assert_says("do each step for all of them before you begin the next");
