@@ -133,6 +133,36 @@ fn a_new_change_time_alone_causes_no_build() {
     checkout.start().expect(0, "edited", "");
 }
 
+/// A learner experiments with the first store, and uses the full server in between.
+#[test]
+fn an_edit_of_the_first_store_is_compiled_only_for_it_and_without_the_library() {
+    const ADD_FIRST_STORE: &str = r#"
+        printf '[[bin]]\nname = "kvstore-first"\npath = "src/first/main.rs"\n' >>Cargo.toml
+        mkdir src/first
+        echo 'fn main() { print!("first"); }' >src/first/main.rs
+        touch src/lib.rs"#;
+
+    let checkout = Checkout::build_edited();
+    let start_first = || run(checkout.command().arg("--first"), "");
+    checkout.run_shell(ADD_FIRST_STORE);
+    wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
+    start_first().expect(0, "first", "Compiling kvstore-first. …");
+
+    checkout.run_shell("echo 'a typo' >src/first/main.rs");
+    start_first().expect(1, "", "Compiling kvstore-first again…Correct the errors above…");
+    checkout.start().expect(0, "edited", "");
+    checkout.run_shell("touch src/main.rs");
+    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+
+    let library = checkout.root.path().join("target/release/libkvstore.rlib");
+    checkout.run_shell("cargo build --release --lib --target-dir target");
+    let built_at = fs::metadata(&library).unwrap().modified().unwrap();
+    checkout.run_shell(r#"echo 'fn main() { print!("repaired"); }' >src/first/main.rs"#);
+    start_first().expect(0, "repaired", "Compiling kvstore-first again…");
+    checkout.run_shell("cargo build --release --lib --target-dir target");
+    assert_eq!(fs::metadata(&library).unwrap().modified().unwrap(), built_at);
+}
+
 /// The real scripts around a program that prints the text in `src/words/text.rs`, and then the
 /// description in its manifest, if there is one.
 struct Checkout {

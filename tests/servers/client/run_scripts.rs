@@ -11,8 +11,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use crate::common::{
-    Node, Output, Server, folder_with_scripts, free_port, have_open_files, kvstore, repository,
-    require, run, run_client, spawn, write_script, write_with_mode,
+    Node, Output, Server, Terminal, assert_like, folder_with_scripts, free_port, have_open_files,
+    kvstore, repository, require, run, run_client, shell_quote, spawn, write_script,
+    write_with_mode,
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
@@ -32,6 +33,46 @@ fn the_scripts_work_from_any_folder_and_through_links() {
 
     let leftover_count = fs::read_dir(&elsewhere).unwrap().count();
     assert_eq!(leftover_count, 0, "the scripts have left files in the working directory");
+}
+
+/// The example of the Java project with which kvstore began, followed by a mistake.
+#[test]
+fn the_first_store_plays_the_original_example() {
+    const SESSION: &str = "\
+Connected to server at localhost:…
+Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
+> PUT name Dylan
+Response: OK
+> PUT age 25
+Response: OK
+> GET name
+Value: Dylan
+> GET age
+Value: 25
+> DELETE name
+Response: OK
+> GET name
+Value: NOT_FOUND
+> PUT name
+Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
+> QUIT
+Goodbye!
+";
+    let scripts = folder_with_scripts();
+    let folder = shell_quote(scripts.path().display());
+    let port = free_port();
+    let mut server = Terminal::start(&format!("exec {folder}/run_server.sh --first {port}"));
+    server.wait_for("Server started");
+    assert_like(&server.shown, "… keeps nothing on disk, and can lose writes.\nServer started…");
+
+    let mut client = Terminal::start(&format!("exec {folder}/run_client.sh --first {port}"));
+    for line in SESSION.lines() {
+        if let Some(typed) = line.strip_prefix("> ") {
+            client.enter(typed);
+        }
+    }
+
+    assert_like(client.finish(), SESSION);
 }
 
 #[test]
