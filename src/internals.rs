@@ -85,8 +85,7 @@ pub mod replication {
     pub use crate::replication::host::Host;
     pub use crate::replication::tombstones::stability::StabilityReport;
     pub use crate::replication::{
-        EventualLinkProtocol, MembershipStorage, ReplicationManager, SavedMembership, SeedsFile,
-        SeedsStorage, receive,
+        EventualLinkProtocol, MembershipStorage, ReplicationManager, SavedMembership, receive,
     };
 }
 

@@ -10,9 +10,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvstore::internals::base::NodeId;
-use kvstore::internals::replication::{
-    MembershipStorage, SavedMembership, SeedsFile, SeedsStorage,
-};
+use kvstore::internals::replication::{MembershipStorage, SavedMembership};
 use kvstore::internals::store::{KeyValueStore, decode_all};
 
 use super::clients::KEYS;
@@ -58,8 +56,6 @@ pub struct Disk {
     /// The saved member list. The running node writes to it, and each write is durable at once. A
     /// clone of the disk shares it: use [`Cluster::back_up`] for an independent copy.
     pub membership: Arc<Mutex<SavedMembership>>,
-    /// What became of the node's seed addresses. It is written and shared like `membership`.
-    pub seeds: Arc<Mutex<SeedsFile>>,
     /// The encoded records that survive a power loss.
     pub synced_records: Vec<u8>,
     /// Encoded tombstones that the store has dropped. Dropping is not logged, so a restart brings
@@ -100,26 +96,13 @@ impl Disk {
         let last_saved = Mutex::new(self.lock_membership().clone());
 
         let saved = Arc::clone(&self.membership);
-        let save = Box::new(move |membership: &SavedMembership| {
-            saved.lock().expect("the lock is not poisoned").clone_from(membership);
+        let save = Box::new(move |on_disk: &mut SavedMembership, new: &SavedMembership| {
+            saved.lock().expect("the lock is not poisoned").clone_from(new);
+            on_disk.clone_from(new);
             Ok(())
         });
 
         MembershipStorage { last_saved, max_timestamp, save }
-    }
-
-    /// Returns what a starting node needs to read and save the state of its seed addresses.
-    pub fn open_seeds(&self) -> SeedsStorage {
-        let saved = Arc::clone(&self.seeds);
-        let write_file = Box::new(move |file: &SeedsFile| {
-            saved.lock().expect("the lock is not poisoned").clone_from(file);
-            Ok(())
-        });
-        SeedsStorage::new(self.read_seeds(), write_file)
-    }
-
-    fn read_seeds(&self) -> SeedsFile {
-        self.seeds.lock().expect("the lock is not poisoned").clone()
     }
 }
 
@@ -148,7 +131,6 @@ impl Cluster {
         let membership = SavedMembership { needs_bootstrap: true, ..Default::default() };
         Disk {
             membership: Arc::new(Mutex::new(membership)),
-            seeds: Arc::default(),
             synced_records: Vec::new(),
             dropped_tombstones: Vec::new(),
             last_fsync_ms: 0,
@@ -205,14 +187,13 @@ impl Cluster {
     pub fn back_up(&self, index: NodeIndex) -> Disk {
         let disk = self.nodes[index].machine.disk.clone().expect("the node is durable");
         let membership = Arc::new(Mutex::new(disk.lock_membership().clone()));
-        let seeds = Arc::new(Mutex::new(disk.read_seeds()));
-        Disk { membership, seeds, synced_records: self.encode_records(index), ..disk }
+        Disk { membership, synced_records: self.encode_records(index), ..disk }
     }
 
     /// Copies a durable node to a second machine, which still needs an address of its own.
     pub fn copy_machine(&mut self, index: NodeIndex) -> MachineCopy {
         let backup = self.back_up(index);
-        let disk = Disk { membership: backup.membership, seeds: backup.seeds, ..self.new_disk() };
+        let disk = Disk { membership: backup.membership, ..self.new_disk() };
         let machine = Machine { disk: Some(disk), ..self.nodes[index].machine.clone() };
         MachineCopy { machine, records: backup.synced_records }
     }

@@ -56,7 +56,7 @@ pub fn directories_without_an_id_agree_on_one(cluster: &mut Cluster) {
     for index in 0..NODE_COUNT {
         cluster.crash(index);
         if let Some(disk) = &cluster.nodes[index].machine.disk {
-            *disk.seeds.lock().expect("the lock is not poisoned") = Default::default();
+            disk.lock_membership().seeds = Default::default();
         }
         cut_random_link(cluster);
     }
