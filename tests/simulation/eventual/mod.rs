@@ -158,6 +158,7 @@ schedules! {
     clocks::no_value_expires_early_or_late: 1, 100;
 
     cluster_ids::concurrent_joins_end_with_one_id: 2, 60;
+    cluster_ids::a_new_node_joins_standalone_nodes: 2, 60;
     cluster_ids::directories_without_an_id_agree_on_one: 1, 30;
 
     deletes::a_delete_survives_waiting_in_a_change_queue: 1, 20;

@@ -40,6 +40,27 @@ pub fn concurrent_joins_end_with_one_id(cluster: &mut Cluster) {
     check_agreement(cluster);
 }
 
+/// Several standalone nodes have data, and an empty node names them all. Each of them gets its
+/// first member at nearly the same time.
+pub fn a_new_node_joins_standalone_nodes(cluster: &mut Cluster) {
+    let standalone: Vec<NodeIndex> = (0..2 + cluster.net.pick_index(3)).collect();
+    for &index in &standalone {
+        let mut machine = cluster.new_machine(Durable, &[]);
+        machine.node_id += cluster.net.below(1_000) << 32;
+        cluster.start(index, machine, &[]);
+    }
+    cluster.run_for(3_000, STEP_MS);
+    for &index in &standalone {
+        cluster.put(index, KEYS[index]);
+    }
+
+    let storage = cluster.net.pick(&[Durable, InMemory]);
+    cluster.add_node(storage, &standalone);
+    cluster.run_for(3_000, STEP_MS);
+
+    check_agreement(cluster);
+}
+
 /// The directories have members but no id, as after an upgrade. B has missed the later joins, so it
 /// may make up another id than the others.
 pub fn directories_without_an_id_agree_on_one(cluster: &mut Cluster) {
