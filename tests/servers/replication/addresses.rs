@@ -49,24 +49,28 @@ fn clients_and_peers_reach_localhost_even_if_it_does_not_resolve() {
 }
 
 /// Debian maps a machine's own name to 127.0.1.1, where the node does not listen. If every node has
-/// the same seeds, each would wait for itself.
+/// the same seeds, each would wait for itself. An operator who lists all machines in `/etc/hosts`
+/// adds the address on which the node does listen.
 #[test]
 fn a_node_does_not_wait_for_its_own_host_name_in_either_mode() {
     require!(have("unshare", "util-linux") && have("hostname", "hostname"));
     let directory = tempfile::tempdir().unwrap();
     let hosts = directory.path().join("hosts");
-    fs::write(&hosts, "127.0.0.1 localhost\n127.0.1.1 kv1\n").unwrap();
-    require!(have_privilege("name a machine", &mut on_machine_kv1(&hosts, Path::new("true"))));
 
-    let raft_node = || Node::raft().with(&["--bootstrap-expect=2"]);
-    for [a, b] in [[Node::memory(), Node::memory()], [raft_node(), raft_node()]] {
-        let own_seed = format!("--peer=kv1:{}", a.port);
-        let program = on_machine_kv1(&hosts, binary());
+    for listening_line in ["", "127.0.0.1 kv1\n"] {
+        fs::write(&hosts, format!("127.0.0.1 localhost\n127.0.1.1 kv1\n{listening_line}")).unwrap();
+        require!(have_privilege("name a machine", &mut on_machine_kv1(&hosts, Path::new("true"))));
 
-        let a = a.with_program(program).with(&[&own_seed]).peer(b.port).start();
-        let _b = b.peer(a.port).start();
+        let raft_node = || Node::raft().with(&["--bootstrap-expect=2"]);
+        for [a, b] in [[Node::memory(), Node::memory()], [raft_node(), raft_node()]] {
+            let own_seed = format!("--peer=kv1:{}", a.port);
+            let program = on_machine_kv1(&hosts, binary());
 
-        wait_until_ready(&a);
+            let a = a.with_program(program).with(&[&own_seed]).peer(b.port).start();
+            let _b = b.peer(a.port).start();
+
+            wait_until_ready(&a);
+        }
     }
 }
 
