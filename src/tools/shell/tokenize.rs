@@ -81,6 +81,14 @@ pub(super) fn split_args(line: &[u8]) -> Result<Vec<Cow<'_, [u8]>>, TokenizeErro
     }
 }
 
+/// Returns the first two arguments of a line, without reading the rest. A missing one is empty.
+pub(super) fn first_two_args(line: &[u8]) -> Result<[Cow<'_, [u8]>; 2], TokenizeError> {
+    let mut rest = line.trim_ascii_start();
+    let first = next_arg(&mut rest)?;
+    let second = next_arg(&mut rest.trim_ascii_start())?;
+    Ok([first, second])
+}
+
 /// Returns the column of a quote that is still open at the end of `line`, counting from 1.
 pub(super) fn find_open_quote(line: &[u8]) -> Option<usize> {
     let Err(TokenizeError::UnclosedQuote { bytes_after }) = split_args(line) else { return None };
@@ -92,6 +100,11 @@ pub(super) fn find_open_quote(line: &[u8]) -> Option<usize> {
 /// Returns whether an argument of the command in `line` is only `#`, without quotes. The author has
 /// then meant the rest of the line as a comment. In the value of a `PUT`, a `#` is ordinary text.
 pub(super) fn has_trailing_comment(line: &[u8]) -> bool {
+    // Most lines of a long script need not be split again.
+    if !line.contains(&b'#') {
+        return false;
+    }
+
     let Ok(mut args) = split_args(line) else { return false };
     if args[0].eq_ignore_ascii_case(b"PUT") {
         args.truncate(2);

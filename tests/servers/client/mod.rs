@@ -17,7 +17,7 @@
 //! - Options and environment variables choose the server, the database and more: `options.rs`.
 //! - A piped script reports every failure, and changes no key after one. A bulk load takes few
 //!   round trips: `piped_input.rs`.
-//! - Many `PUT` lines share their commits, with the same results as one by one: `put_runs.rs`.
+//! - Piped writes share their commits, with the same results as one by one: `write_runs.rs`.
 //! - A variable or a misplaced option sends no command to the wrong place: `wrong_targets.rs`.
 //! - A slow pipe is waited for, even if it is non-blocking: `non_blocking_pipes.rs`.
 //! - The prompt sends exactly the line that was edited or pasted: `prompt.rs`.
@@ -43,7 +43,6 @@ mod passwords;
 mod piped_input;
 mod prompt;
 mod prompt_fixture;
-mod put_runs;
 mod random_sessions;
 mod rebuilds;
 mod refusals;
@@ -51,4 +50,5 @@ mod run_scripts;
 mod shell;
 mod spreading;
 mod timeouts;
+mod write_runs;
 mod wrong_targets;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::clients::{client_command, pipe};
 use super::mocks::start_mock_that_always_replies;
 use crate::common::{
-    Output, Server, Terminal, assert_like, encode_pipeline, kvstore, run, run_client,
+    Output, Server, Terminal, assert_has, assert_like, encode_pipeline, kvstore, run, run_client,
 };
 
 /// What a terminal shows during a session. The text after each `> ` is typed by the test.
@@ -140,6 +140,64 @@ fn control_characters_in_a_value_are_escaped() {
     // This value looks like the reply to `INFO`, whose line ends are not escaped.
     server.connect().set("k", b"# \x1b[2J\r\n");
     pipe(&server, "GET k\n").expect(0, "Value: # \\x1b[2J\\r\\n\n", "");
+}
+
+/// Any command can return what another client has stored, and a script still needs the exact bytes.
+#[test]
+fn one_command_escapes_stored_text_only_for_a_terminal() {
+    // This clears the screen, rings the bell, begins another sequence, and reverses what follows.
+    const TEXT: &str = "\x1b[2J\x07\u{9b}\u{202e}";
+    const ESCAPED: &str = r"\x1b[2J\x07\xc2\x9b\xe2\x80\xae";
+
+    let server = Server::start(&[]);
+    server.connect().set("k", TEXT);
+    server.connect().set(TEXT, "1");
+
+    for command in [
+        "GET k",
+        "MGET k",
+        "GETRANGE k 0 -1",
+        "SET k new NX GET",
+        "KEYS '*J*'",
+        "SCAN 0 COUNT 100000",
+        "EVAL 'return{{redis.call(ARGV[1],KEYS[1])}}' 1 k GET",
+    ] {
+        let shown = show_on_terminal(&server, command);
+        assert!(shown.contains(ESCAPED) && !shown.contains('\x1b'), "{command}: {shown:?}");
+
+        assert_has(run_client(server.port, &command.replace('\'', "")).stdout, TEXT);
+        assert_has(show_on_terminal(&server, &format!("--raw {command}")), "\x1b[2J\x07");
+    }
+}
+
+#[test]
+fn one_command_shows_a_document_on_a_terminal_as_it_is_written() {
+    let server = Server::start(&[]);
+    server.connect().set("k", b"a\tb\\c\r\nsecond\nhidden\rby this \xff");
+
+    assert_eq!(show_on_terminal(&server, "GET k"), "a\tb\\c\nsecond\nhidden\\rby this \\xff\n");
+}
+
+/// A loop that deletes the listed keys would otherwise delete `users`.
+#[test]
+fn a_listed_key_takes_one_line() {
+    for (key, line) in [
+        ("tmp\nusers", r#""tmp\nusers""#),
+        ("tmp\rusers", r#""tmp\rusers""#),
+        ("tmp \"a\"\t\\n", "tmp \"a\"\t\\n"),
+    ] {
+        let server = Server::start(&[]);
+        server.connect().set(key, "1");
+
+        run_client(server.port, "keys tmp*").expect(0, &format!("{line}\n"), "");
+        run_client(server.port, "SCAN 0 COUNT 100000").expect(0, &format!("0\n{line}\n"), "");
+        run_client(server.port, "--raw KEYS tmp*").expect(0, &format!("{key}\n"), "");
+    }
+}
+
+/// Runs one command in a terminal, and returns what that shows. The shell interprets `command`.
+fn show_on_terminal(server: &Server, command: &str) -> String {
+    Terminal::start_kvstore(&format!("client localhost {} {command}", server.port)).finish()
 }
 
 /// A Lua script can return any text as a status or as an error.
