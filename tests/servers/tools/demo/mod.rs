@@ -93,6 +93,25 @@ fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss_in_ci(
     }
 }
 
+/// The demo refuses `--raft` beside `--eventual`, and has no `--raft` to omit.
+#[test]
+#[ignore = "starts two demos"]
+fn a_demo_on_a_directory_of_the_other_mode_says_what_to_do_about_eventual_in_ci() {
+    for (written_with, started_with, advice) in
+        [("", "--eventual", "omit --eventual"), ("--eventual", "", "add --eventual")]
+    {
+        let data_dir = TempDir::new().unwrap();
+        let option = format!("--data-dir '{}'", data_dir.path().display());
+        let demo = RunningDemo::start(&format!("{written_with} {option}"));
+        let port = demo.ports[0];
+        drop(demo);
+
+        let output = run(&mut kvstore(format!("server {port} --demo {started_with} {option}")), "");
+
+        output.expect(1, "…", &format!("…with --demo, {advice}…"));
+    }
+}
+
 /// The first node that the clients read is on the losing side, and has the highest count.
 #[test]
 #[ignore = "starts two demos"]
