@@ -25,7 +25,7 @@ function renderCounter() {
   // These outcomes need no explaining until a fault has caused one.
   const hasHadTrouble = hasFaults() || outcomes.unknown + outcomes.refused > 0;
   byId("other-outcomes").hidden = !hasHadTrouble;
-  setText(byId("surplus"), describeSurplus(outcomes) || describeStart(counter));
+  setText(byId("surplus"), `${describeStart(counter)} ${describeSurplus(outcomes)}`.trim());
 
   // Before the first audit, the number of losses is not known.
   const isCurrent = counter.audit_age_ms < AUDIT_AGE_MAX_MS;

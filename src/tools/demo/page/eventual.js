@@ -76,12 +76,17 @@ function describeOutlook(running) {
 function describeReturn(running) {
   const { copies, still_to_lose: stillToLose } = cluster.counter;
 
-  // The copies have forked, or will with the next write if a stopped node has the most complete one.
+  if (stillToLose > 0) {
+    return "A client has added to a copy that lacked some acknowledged increments. When the copies meet, the "
+      + "last write wins, and the increments that only the other copy has are lost.";
+  }
+
+  // The copies fork only with the next write, which may never come: the clients can be paused.
   const runningCopies = copies.filter(copy => running.includes(copy.port));
   const includedMax = Math.max(...runningCopies.map(copy => copy.included));
-  if (stillToLose > 0 || copies.some(copy => copy.included > includedMax)) {
-    return "The clients add to a copy that lacks some acknowledged increments. The last write wins, so a "
-      + "node that returns with those increments loses them.";
+  if (copies.some(copy => copy.included > includedMax)) {
+    return "Only a stopped node has the latest increments. They are not lost, unless a client adds to an "
+      + "older copy before they reach it.";
   }
 
   if (cluster.cuts.length > 0) {

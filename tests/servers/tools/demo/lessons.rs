@@ -9,7 +9,7 @@ use super::page::{
 use super::random_actions::NodeTrace;
 use super::running_demo::RunningDemo;
 use crate::common::browser::Browser;
-use crate::common::{assert_has, run_client, wait_until};
+use crate::common::{assert_has, assert_like, run_client, wait_until};
 
 /// The parts of the page, in the order in which they appear.
 const PARTS: [&str; 8] =
@@ -125,6 +125,11 @@ fn the_page_accounts_for_a_counter_that_exceeds_the_acknowledged_writes() {
     });
     assert_has(browser.text("#surplus"), "A timeout does not mean failure");
     assert_fits_without_scrolling(&browser);
+
+    // With `--data-dir`, the numbers add up only with both notes.
+    let notes = browser
+        .run("cluster.counter.saved_count = 40; render(); return byId('surplus').textContent");
+    assert_like(notes.as_str().unwrap(), "The counter was at 40 …The counter includes …");
 }
 
 #[test]
@@ -228,6 +233,12 @@ fn in_the_crash_lab_the_node_that_has_missed_writes_loses() {
     assert_fits_without_scrolling(&browser);
     check_that_only_an_older_log_is_blamed(&browser);
     check_verdicts_for_each_time_of_the_refusal(&browser);
+
+    // The reloaded page never sees the node lag.
+    browser.wait_until(&format!("hasCaughtUp(nodeAt({laggard}), nodeAt({winner}))"));
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_for_text("#guide-title", "You guessed “No”, and that is right");
+    assert_has(browser.text("#guide-text"), &format!("lacked the committed #{first_missed} to"));
 
     assert_eq!(demo.audit(), 0);
     assert_eq!(browser.console_errors(), [""; 0]);

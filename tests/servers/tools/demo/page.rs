@@ -234,10 +234,18 @@ fn the_eventual_demo_promises_a_harmless_return_only_if_nothing_will_be_lost() {
 
     // The first node returns alone, so it cannot catch up.
     demo.wait_for_more_increments();
+    demo.post("/clients/pause");
+    wait_until("all attempts have ended", || demo.counter("waiting") == 0);
+    demo.audit();
     for (port, action) in [(second, "kill"), (third, "kill"), (first, "restart")] {
         demo.post(&format!("/nodes/{port}/{action}"));
     }
-    wait_for_part(&browser, "#guide-text", "returns with those increments loses them");
+    wait_for_part(&browser, "#guide-text", "They are not lost, unless a client adds");
+    assert_eq!(demo.audit(), 0);
+
+    demo.post("/clients/resume");
+    wait_for_part(&browser, "#guide-text", "only the other copy has are lost");
+    assert_ne!(demo.audit(), 0);
 }
 
 #[test]
