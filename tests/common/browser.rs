@@ -331,6 +331,20 @@ impl Browser {
         assert_eq!(faint_texts, [json!([]), json!([])], "in the dark theme, and in the light one");
     }
 
+    /// Asserts that each visible element that matches `selector` is large enough for a finger.
+    #[track_caller]
+    pub fn assert_fits_a_finger(&self, selector: &str) {
+        const HEIGHT_MIN: u32 = 44;
+
+        let too_small = self.run(&format!(
+            "render();
+             return [...document.querySelectorAll({selector:?})]
+               .filter(element => element.checkVisibility() && element.offsetHeight < {HEIGHT_MIN})
+               .map(element => element.title || element.textContent);"
+        ));
+        assert_eq!(too_small, json!([]));
+    }
+
     /// Returns the errors that the console has logged since the last call. A failed HTTP request
     /// is shortened to its status code.
     pub fn console_errors(&self) -> Vec<String> {

@@ -319,6 +319,9 @@ fn check_that_an_experiment_shows_its_row(browser: &Browser) {
     let is_editor_beside_table =
         "byId('editor').getBoundingClientRect().left > byId('keys').getBoundingClientRect().right";
     assert_eq!(browser.eval(is_editor_beside_table), true);
+
+    resize(browser, PHONE);
+    browser.assert_fits_a_finger("button:not(#keys *), #keys tr, select, summary");
 }
 
 fn resize(browser: &Browser, (width, height): (u32, u32)) {

@@ -256,7 +256,7 @@ function renderGuideTabs() {
 
   renderTabs(byId("labs"), availableLabs(), labRun?.lab, openLab);
   for (const lab of solvedLabs) {
-    setText(byId(lab.id), `✓\u00a0${lab.name}`);
+    setText(byId(lab.id), `✓ ${lab.name}`);
   }
 
   byId("open-summary").hidden = solvedLabs.size === 0;

@@ -115,6 +115,25 @@ fn on_a_phone_the_result_of_an_action_comes_into_view() {
     assert_in_view(&browser, &["#guide-text", "#guide-action", "#nodes", "#lost"]);
 }
 
+#[test]
+#[ignore = "drives a browser"]
+fn on_a_phone_every_button_can_be_hit_and_the_losses_need_no_scrolling() {
+    /// A small phone, without the bars of its browser.
+    const SMALL_PHONE: (u32, u32) = (360, 640);
+
+    let Some((browser, _demo)) = open_page_to_measure("") else { return };
+    open_lab_and_guess(&browser, "#hang-lab", "No");
+    browser.set_viewport(SMALL_PHONE.0, SMALL_PHONE.1);
+
+    // The ticks and the summary need the most room.
+    browser.run("for (const lab of LABS) { solvedLabs.add(lab); }");
+
+    browser.assert_fits_a_finger("button");
+    assert_in_view_after(&browser, "scrollTo(0, 0);", &["#lost"]);
+    let is_last_tab_whole = "byId('open-summary').getBoundingClientRect().right <= innerWidth";
+    assert_eq!(browser.eval(is_last_tab_whole), true);
+}
+
 fn open_page_to_measure(options: &str) -> Option<(Browser, RunningDemo)> {
     let browser = Browser::start()?;
     let demo = RunningDemo::start(options);
