@@ -85,7 +85,7 @@ function storeValue() {
 
 /**
  * Stores what the form held at the click that made `claim`, and returns the new revision. It asks first if
- * the key no longer has the revision `known`, or if another node has a newer value.
+ * the key no longer has the revision `known`, or if another node has a newer copy.
  */
 async function storeClaim(target, claim, known) {
   checkTarget(target);
@@ -103,15 +103,7 @@ async function storeClaim(target, claim, known) {
   }
 
   // The key has changed, or the node cannot check that.
-  let expected;
-  const newerHolder = await findNewerHolder(target);
-  if (newerHolder === undefined) {
-    expected = await readBeforeOverwrite(target, known, deadline);
-  } else {
-    // Whatever value the target has would lose against that one, so it needs no second question.
-    askAboutNewerValue(target, newerHolder, "Overwrite it?");
-    expected = ANY_REVISION;
-  }
+  let expected = await readBeforeOverwrite(target, known, deadline);
 
   // The deadline may have passed while a question was open. That takes one more question, during which the
   // key may change again.

@@ -73,7 +73,8 @@ function reportFailure(report, error) {
   renderEditorMessages();
 }
 
-function reportSuccess(report, message) {
+/** `deadline` is that of the value which the key has now, or null. */
+function reportSuccess(report, message, deadline) {
   const { kind, key } = report;
 
   // This write may have waited for one that failed. "Stored" and "Could not store" would then contradict
@@ -88,7 +89,10 @@ function reportSuccess(report, message) {
 
   if (isCurrentKey(key)) {
     writeReports.delete(report);
-    showStatus(message ?? `${kind.done}.`);
+
+    // A countdown continues the sentence.
+    const fullStop = deadline === null ? "." : "";
+    showStatus(message ?? kind.done + fullStop, "", deadline);
   } else {
     report.text = message ?? `${kind.done} ${quoteKey(key)}.`;
     report.shownUntil = 0;

@@ -84,6 +84,13 @@ function mergeListings() {
   }
 
   const paths = new Set([...listings.values()].flatMap(listing => listing ?? []));
+
+  // An experiment asks the user to watch its key's row, which a sample of the keys may lack.
+  const hasExperimentWritten = activeExperiment?.versions.size > 0;
+  if (hasExperimentWritten && !keyList.isComplete && activeExperiment.key.startsWith(keyList.prefix)) {
+    paths.add(`/keys/${activeExperiment.key}`);
+  }
+
   const keys = Array.from(paths, path => parseKey(path.slice("/keys/".length)));
 
   // Two keys can have the same label: a line feed, and a backslash followed by "n".

@@ -7,8 +7,7 @@
 // - A second is long enough to press Put, so the write itself is conditional on the revision in the form.
 //   A node that cannot check conditions is read just before the write, which leaves a gap of one round trip.
 //
-// In eventual mode, "blue" may be on the other side of a cut link. The user's write is later, so it would
-// replace "blue" once the link is healed. So the page reads the other nodes too, as far as it can reach them.
+// In eventual mode, "blue" may also be on the other side of a cut link: see newer_copies.js.
 
 // @ts-check
 
@@ -70,10 +69,17 @@ function hasRemoteChange() {
 
 /**
  * Reads the key, and returns what Put must expect: a revision, null for no value, or `ANY_REVISION`. If the
- * read fails, or another write has replaced the revision `known`, this asks the user, and throws unless the
- * user agrees. An expiry is no such write. `deadline` serves only to word the question.
+ * read fails, or another write on any node has replaced the revision `known`, this asks the user, and throws
+ * unless the user agrees. An expiry of `known` is no such write. `deadline` serves only to word the question.
  */
-async function readBeforeOverwrite(target, known, deadline) {
+async function readBeforeOverwrite(target, known, deadline, { mayUndoDelete = false } = {}) {
+  const newer = await findNewerCopy(target);
+  if (isLiveRecord(newer?.record)) {
+    // Whatever value the target has would lose against that one, so it needs no second question.
+    askAboutNewerCopy(target, newer, "Overwrite it?");
+    return ANY_REVISION;
+  }
+
   let current;
   try {
     current = await readKey(target, 0);
@@ -83,21 +89,24 @@ async function readBeforeOverwrite(target, known, deadline) {
   }
 
   const isAsKnown = current?.version === known?.version || (current === null && hasExpired(known));
-  if (isAsKnown) {
+  if (current !== null && !isAsKnown) {
+    // The user agrees to overwrite a value without having seen it, so it does not matter which one. With a
+    // condition, a key that changes while each question is open could never be written.
+    askAboutChange(target.key, known, overwriteQuestion(current, deadline));
+    return ANY_REVISION;
+  }
+
+  if (mayUndoDelete || (isAsKnown && newer === undefined)) {
     return current;
   }
-
-  if (current === null) {
+  if (isAsKnown) {
+    askAboutNewerCopy(target, newer, "Store it again?");
+  } else {
     askAboutChange(target.key, known, "It has no value now. Store it again?");
-
-    // The user has not agreed to overwrite anything, and the question may have been open for minutes.
-    return readBeforeOverwrite(target, null, deadline);
   }
 
-  // The user agrees to overwrite a value without having seen it, so it does not matter which one. With a
-  // condition, a key that changes while each question is open could never be written.
-  askAboutChange(target.key, known, overwriteQuestion(current, deadline));
-  return ANY_REVISION;
+  // The user has not agreed to overwrite anything, and the question may have been open for minutes.
+  return readBeforeOverwrite(target, current, deadline, { mayUndoDelete: true });
 }
 
 /** The other client may have changed only the expiry, which Put would undo. So the question names it. */
@@ -116,40 +125,6 @@ function askAboutChange(key, known, question) {
   }
 }
 
-/** Returns the node with the key's newest version, if that is a value which the target lacks. */
-async function findNewerHolder({ key, node }) {
-  if (isRaftMode()) {
-    return undefined;
-  }
-
-  const others = reachableNodes().filter(other => other !== node);
-  const records = await Promise.all(others.map(other => fetchRecord({ key, node: other })));
-  const newest = records.toSorted((a, b) => compareStrings(versionOf(a), versionOf(b))).at(-1);
-  if (!isLiveRecord(newest)) {
-    return undefined;
-  }
-
-  // The target is read last, so that a write which is spreading from it is not taken for one that it lacks.
-  let own;
-  try {
-    own = await fetchJson(node, `/records/${key.encoded}`);
-  } catch {
-    // The caller's own read reports this.
-    return undefined;
-  }
-
-  const isEqual = own?.value_hex === newest.value_hex && own.end_ms === newest.end_ms && !isCutShort(newest);
-  return versionOf(newest) > versionOf(own) && !isEqual ? others[records.indexOf(newest)] : undefined;
-}
-
-/** Throws unless the user says yes to `question`. `holder` is from `findNewerHolder`. */
-function askAboutNewerValue({ key, node }, holder, question) {
-  const problem = `has a newer value on ${nameOf(holder)}`;
-  if (!confirm(`${quoteKey(key)} ${problem}, which has not reached ${nameOf(node)}. ${question}`)) {
-    throw new Error(`the key ${problem}`);
-  }
-}
-
 /** Throws `readError` unless the user accepts the `risk`, which ends in a question. */
 function askAfterFailedRead(key, readError, risk) {
   if (!confirm(`${quoteKey(key)} could not be read (${readError.message}), so ${risk}`)) {
@@ -157,13 +132,13 @@ function askAfterFailedRead(key, readError, risk) {
   }
 }
 
-/** Reloads a key that has changed or expired, or warns if that would discard unsaved text. */
+/** Reloads a key that has changed or expired, or warns if that would disturb the user's edit. */
 function reloadIfChanged() {
   if (loadedRevision === undefined || !hasRemoteChange()) {
     return;
   }
 
-  if (isDirty()) {
+  if (isBeingEdited()) {
     const isExpiry = hasExpired(loadedRevision) && !isLiveRecord(selectedNode().record);
     showStatus(isExpiry ? EXPIRY_NOTICE : REMOTE_CHANGE_WARNING, "bad");
   } else if (!formClaim?.isReloading) {
@@ -178,12 +153,12 @@ async function reloadInBackground(target) {
 
   try {
     const value = await readKey(target, EDITABLE_BYTES_MAX);
-    if (ownsForm(claim) && !isDirty()) {
+    if (ownsForm(claim) && !isBeingEdited()) {
       showReloadedValue(target, value);
     }
   } catch (error) {
     // The next poll leads to another attempt.
-    if (ownsForm(claim) && !isDirty()) {
+    if (ownsForm(claim) && !isBeingEdited()) {
       showStatus(`${REMOTE_CHANGE_WARNING} Could not reload it: ${error.message}`, "bad");
     }
   }

@@ -111,6 +111,9 @@ async function fetchPreviews(node, keys, prefix) {
 
   try {
     const reply = await fetchJson(node, `/previews?${parameters.join("&")}`);
+    for (const [index, key] of keys.entries()) {
+      rememberRecord(node, key, reply.records[index]);
+    }
     return { ...reply, node };
   } catch {
     return null;

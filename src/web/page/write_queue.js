@@ -54,7 +54,8 @@ async function runWriteAfter(previousWrite, write, perform) {
 
   let failure = null;
   try {
-    reportSuccess(report, await perform(write.known));
+    const message = await perform(write.known);
+    reportSuccess(report, message, write.known.revision?.deadline ?? null);
   } catch (error) {
     reportFailure(report, error);
     failure = error;

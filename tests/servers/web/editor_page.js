@@ -78,6 +78,17 @@ window.rewriteEtags = pattern => {
   };
 };
 
+/** Makes each request whose path matches `pattern` time out, but without the wait. */
+window.failRequests = pattern => {
+  const previousFetch = window.fetch;
+  window.fetch = async (url, options) => {
+    if (pattern.test(new URL(url).pathname)) {
+      throw new DOMException("signal timed out", "TimeoutError");
+    }
+    return previousFetch(url, options);
+  };
+};
+
 // An obsolete read should leave no trace in the document, so only this count shows when it has ended.
 for (const name of ["loadValue", "reloadInBackground"]) {
   const realLoad = window[name];

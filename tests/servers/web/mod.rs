@@ -16,6 +16,7 @@
 //! - A late response changes only what was chosen at the click: `page_late_responses.rs`.
 //! - The editor loses no deleted value, expiry or typed text: `page_safeguards.rs`.
 //! - The editor overwrites no value that the user has not seen: `page_other_clients.rs`.
+//! - Nor does the page destroy a write on the other side of a cut link: `page_conflicts.rs`.
 //! - The page leaves Enter to an input method that composes: `page_input_method.rs`.
 //! - The page shows keys, times and suggested commands as they are: `page_display.rs`.
 //! - No preview, narrow cell or translator distorts a value: `page_values.rs`.
@@ -48,6 +49,7 @@ mod long_polls;
 mod page;
 mod page_alerts;
 mod page_claims;
+mod page_conflicts;
 mod page_costs;
 mod page_detours;
 mod page_display;

@@ -32,6 +32,19 @@ const IS_SELECTABLE: &str = "
     const isHit = document.elementFromPoint(x + width / 2, y + height / 2) === alert;
     return isHit && getComputedStyle(alert).userSelect !== 'none';";
 
+#[test]
+#[ignore = "drives a browser"]
+fn a_node_that_is_not_ready_does_not_claim_that_there_are_no_keys() {
+    let Some(browser) = Browser::start() else { return };
+    let node = Node::memory().peer(free_port()).start();
+
+    browser.open(node.port);
+    browser.wait_for_text("#state", "not ready");
+    browser.wait_until("keyList.prefix !== null");
+
+    assert_eq!(browser.run("render(); return byId('no-keys').checkVisibility()"), false);
+}
+
 /// The errors need the same node that is not ready, so both checks share a test.
 #[test]
 #[ignore = "drives a browser"]

@@ -1,6 +1,8 @@
 //! The editor of a node's page beside another client, tested in a real browser. Put, Delete and
 //! Undo spare a value that the user has not seen, and the form follows the other client's writes.
 
+use serde_json::json;
+
 use super::editor_page::EditorPage;
 use crate::common::browser::Browser;
 use crate::common::{RaftCluster, Server, assert_has, assert_like, start_in_memory, wait_for_text};
@@ -98,6 +100,42 @@ fn no_button_silently_destroys_a_newer_value_behind_a_cut_link() {
     page.press("delete");
     assert_eq!(page.take_questions(), "");
     page.local.check("GET k -> nil");
+}
+
+/// A reload would move the caret to the end of the other client's text, and `mine` would follow it.
+#[test]
+#[ignore = "drives a browser"]
+fn a_change_of_the_key_does_not_garble_what_is_typed_next() {
+    let Some(browser) = Browser::start() else { return };
+    let server = Server::start(&[]);
+    let mut page = EditorPage::with_ports(browser, server.port, server.port);
+
+    // The user selects the text before the page notices the change, or while it reads the key.
+    for is_reload_running in [false, true] {
+        show_old_value(&mut page);
+        let select_text = "byId('value').focus(); byId('value').select()";
+        if is_reload_running {
+            page.browser.run("holdNext('GET', 'succeeds')");
+            page.remote.set("k", "theirs");
+            page.browser.wait_until("window.release !== null");
+            page.browser.run(select_text);
+            page.release();
+        } else {
+            page.browser.run(select_text);
+            page.remote.set("k", "theirs");
+        }
+        wait_for_text("The key has changed", || page.messages());
+
+        page.browser.devtools("Input.insertText", &json!({ "text": "mine" }));
+        assert_eq!(page.field("value"), "mine");
+        page.press("put");
+        assert_has(page.take_questions(), "Overwrite it?");
+
+        // The form follows the key again once the user has left it unchanged.
+        page.enter("value", "old");
+        page.browser.run("byId('value').blur()");
+        page.browser.wait_for_value("theirs");
+    }
 }
 
 fn check_every_mode(page: &mut EditorPage) {
@@ -276,6 +314,11 @@ fn check_that_the_time_to_live_counts_down(page: &mut EditorPage) {
 
     // The test itself takes a few seconds.
     assert_like(page.messages(), "3 bytes, expires in 4… s");
+
+    page.enter("ttl", "900");
+    page.press("put");
+    page.browser.run("advanceClock(450); render()");
+    assert_like(page.messages(), "Stored, expires in 4… s");
 }
 
 #[track_caller]
@@ -376,9 +419,11 @@ fn check_that_a_delete_without_a_copy_spares_a_newer_value(page: &mut EditorPage
     show_old_value(page);
     page.agree_to("Undo cannot restore it. Delete it anyway?");
 
-    page.click_and_hold("delete", "GET", "fails");
-    page.remote.set("k", "theirs");
-    page.release();
+    page.browser.run(
+        "readKey = () => Promise.reject(new Error('no reply'));
+         duringQuestions = [() => sendAtOnce('PUT', urlOf(currentTarget()), 'theirs')];",
+    );
+    page.press("delete");
 
     page.remote.expect_value("k", "theirs");
     assert_has(page.messages(), "Could not delete “k”: the key has changed");
