@@ -58,6 +58,20 @@ fn every_route_and_method_gets_a_framed_response_with_and_without_a_leader() {
     assert!(statuses.contains(&503), "no 503 among {statuses:?}");
 }
 
+/// `HEAD` does not copy the value, so it cannot take the length from a body.
+#[test]
+fn head_reports_the_length_of_a_value_also_through_the_proxy() {
+    let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
+    let peer_status = http::get(&cluster[1], "/status.json").json();
+    let peer_id = peer_status["node_id"].as_str().unwrap();
+    http::check(cluster[0].port, "PUT /keys/k blue -> 204");
+
+    for path in ["/keys/k".into(), format!("/nodes/{peer_id}/keys/k")] {
+        let response = http::fetch(&cluster[0], &format!("HEAD {path}"));
+        assert_eq!(response.header("Content-Length"), Some("4"), "{path}");
+    }
+}
+
 /// A leader that is cut off executes a read, and fails only when it commits the batch. The error
 /// that replaces its response says `Connection: close`.
 #[test]
