@@ -7,6 +7,9 @@
 
 use std::ops::Range;
 
+/// The room that [`OwnedArgs`] starts with, so that it need not grow for each short argument.
+const TYPICAL_REQUEST_BYTES: usize = 256;
+
 /// The position of one argument, relative to the start of its request.
 ///
 /// The offsets have 32 bits, which is enough for a request of `request_bytes_max` bytes.
@@ -70,9 +73,9 @@ impl<'a> Args<'a> {
     /// Iterates over the arguments two at a time, such as the keys and values of `MSET`. If their
     /// number is odd, the last one is left out.
     pub fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
-        let firsts = self.iter().step_by(2);
-        let seconds = self.iter().skip(1).step_by(2);
-        firsts.zip(seconds)
+        let bytes = self.bytes;
+        let (pairs, _odd_one) = self.spans.as_chunks();
+        pairs.iter().map(move |[first, second]| (first.slice(bytes), second.slice(bytes)))
     }
 
     /// Iterates over the arguments.
@@ -92,6 +95,10 @@ pub struct OwnedArgs {
 impl OwnedArgs {
     /// Appends a copy of an argument.
     pub fn push(&mut self, arg: &[u8]) {
+        if self.is_empty() {
+            self.bytes.reserve(TYPICAL_REQUEST_BYTES);
+        }
+
         let start = self.bytes.len();
         self.bytes.extend_from_slice(arg);
         self.spans.push(Span::new(start, self.bytes.len()));

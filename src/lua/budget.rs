@@ -57,6 +57,7 @@ impl Budget {
     }
 
     /// Charges a cost. Fails, which ends the script, once the budget is used up.
+    #[inline]
     pub fn charge(&mut self, cost: usize) -> Result<()> {
         self.cost = self.cost.saturating_add(cost);
         if self.cost > COST_MAX {
@@ -82,6 +83,7 @@ impl Budget {
         self.has_hit_limit
     }
 
+    #[inline]
     fn count_work(&mut self, work: usize) -> Result<()> {
         self.work_since_reading += work;
         if self.work_since_reading < WORK_PER_READING {

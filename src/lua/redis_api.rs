@@ -231,7 +231,7 @@ impl Evaluator<'_> {
     /// Returns `value[name]`, or `nil` if the value is not a table.
     fn field(&self, value: &Value, name: &str) -> Value {
         match value {
-            Value::Table(index) => self.tables[*index].get(&Value::from(name)),
+            Value::Table(index) => self.tables[*index].field(name),
             _ => Value::Nil,
         }
     }

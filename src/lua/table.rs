@@ -40,6 +40,15 @@ impl LuaTable {
         self.elements.get(key).cloned().unwrap_or(Value::Nil)
     }
 
+    /// Returns the element whose key is the string `name`, or `nil`.
+    pub fn field(&self, name: &str) -> Value {
+        // Numbers sort first, so a plain list is known by its last key. It needs no string made.
+        match self.elements.last_key_value() {
+            None | Some((Value::Number(_), _)) => Value::Nil,
+            Some(_) => self.get(&Value::from(name)),
+        }
+    }
+
     /// Returns all keys with their elements, in the order of `pairs`.
     pub fn to_pairs(&self) -> Vec<(Value, Value)> {
         self.elements.iter().map(|(key, element)| (key.clone(), element.clone())).collect()
@@ -47,12 +56,17 @@ impl LuaTable {
 
     /// Stores an element, or removes it if `value` is `nil`.
     pub fn set(&mut self, key: Value, value: Value) {
+        self.store(key, value);
+        self.update_len(self.sequence_len);
+    }
+
+    /// Like [`LuaTable::set`], but leaves it to the caller to update the length.
+    fn store(&mut self, key: Value, value: Value) {
         if value == Value::Nil {
             self.elements.remove(&key);
         } else {
             self.elements.insert(key, value);
         }
-        self.update_len(self.sequence_len);
     }
 
     /// Stores values under consecutive indexes, starting at `first_index`.
@@ -61,7 +75,7 @@ impl LuaTable {
         let last_index = first_index + values.len() as i64 - 1;
 
         for (index, value) in (first_index..).zip(values) {
-            self.set(Value::Number(index as f64), value);
+            self.store(Value::Number(index as f64), value);
         }
 
         // If the values overlap or extend the sequence, look for its end from the last of them.

@@ -133,7 +133,7 @@ fn reports_failure(combiner: ResultCombiner, failed_index: usize, step_count: us
     results[failed_index] = error.clone();
 
     let now_ms = 0;
-    match combiner.combine(results, now_ms) {
+    match combiner.combine(results, || now_ms) {
         OpResult::List(items) => items.contains(&error),
         reply => reply == error,
     }
