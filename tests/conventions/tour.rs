@@ -26,7 +26,7 @@ const TOUR_CHAPTERS: [&str; 3] = [
     "src/book/chapters/18_a_write_a_read_and_a_failover.md",
 ];
 
-/// The lessons that quote their single-file stores, each with the file that solves its task.
+/// The lessons that quote their stores, each with the file that solves its task.
 const LESSONS: [(&str, &str); 7] = [
     ("src/book/chapters/03_first_store.md", "src/book/patches/tasks/3-solution.patch"),
     ("src/book/chapters/04_making_copies_agree.md", "src/book/patches/4-tombstones.patch"),
