@@ -54,8 +54,11 @@ pub fn a_new_node_joins_standalone_nodes(cluster: &mut Cluster) {
         cluster.put(index, KEYS[index]);
     }
 
+    // With the smallest node id, the new node would give all the others the same cluster id.
     let storage = cluster.net.pick(&[Durable, InMemory]);
-    cluster.add_node(storage, &standalone);
+    let mut machine = cluster.new_machine(storage, &standalone);
+    machine.node_id += 1_000 << 32;
+    cluster.start(standalone.len(), machine, &[]);
     cluster.run_for(3_000, STEP_MS);
 
     check_agreement(cluster);
