@@ -42,7 +42,8 @@ impl LuaTable {
 
     /// Returns the element whose key is the string `name`, or `nil`.
     pub fn field(&self, name: &str) -> Value {
-        // Numbers sort first, so a plain list is known by its last key. It needs no string made.
+        // Numbers sort before all other keys. If the last key is a number, the table has no field,
+        // and `name` need not be copied into a `Value`.
         match self.elements.last_key_value() {
             None | Some((Value::Number(_), _)) => Value::Nil,
             Some(_) => self.get(&Value::from(name)),
