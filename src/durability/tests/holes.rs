@@ -65,6 +65,21 @@ fn a_frame_that_cannot_be_read_back_counts_as_a_hole() {
     }
 }
 
+/// Resuming unchecked could leave a hole, and giving up would demand the space for a snapshot.
+#[test]
+fn a_log_without_a_free_descriptor_waits_until_it_can_look_for_a_hole() {
+    let mut driver = Driver::new(FsyncPolicy::Everysec);
+    fill_disk_after_unsynced_frames(&mut driver);
+
+    driver.disk.set_faults(Faults { out_of_descriptors: true, ..Faults::default() });
+    driver.log.resume_if_intact().expect_err("the log cannot be opened");
+    assert!(driver.log.is_read_only());
+
+    driver.disk.set_faults(Faults::default());
+    driver.log.resume_if_intact().unwrap();
+    assert!(!driver.log.is_read_only());
+}
+
 /// A Raft log carries on if only its zeros do not fit. But their write can report the loss of the
 /// frame before them, which the node is about to acknowledge.
 #[test]

@@ -75,6 +75,25 @@ fn a_log_that_has_resumed_gets_its_snapshot_within_a_second_once_it_fits() {
     assert!(node.take_turn(Instant::now() + SECOND));
 }
 
+/// Nodes that share a disk rely on these attempts, to try their snapshots in each other's reserves.
+#[test]
+fn each_outage_has_all_of_its_attempts_at_a_snapshot() {
+    let mut node = NodeWithLongLog::new();
+
+    for outage in 1..=2 {
+        set_free_bytes(&node.driver.disk, 0);
+        node.driver.put("other", b"value");
+        node.driver.persist().expect_err("the disk is full");
+
+        set_free_bytes(&node.driver.disk, VALUE.len() / 2);
+        for attempt in 1..=FAILURES_BEFORE_RESUMING {
+            assert!(node.driver.log.is_read_only(), "outage {outage}, attempt {attempt}");
+            node.take_turn(Instant::now() + SECOND);
+        }
+        assert!(!node.driver.log.is_read_only(), "outage {outage}");
+    }
+}
+
 /// Under a quota, only the attempt shows that there is no room. Each attempt fills the disk for a
 /// moment, and leaves another segment behind.
 #[test]
