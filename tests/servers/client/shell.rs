@@ -192,6 +192,10 @@ fn a_listed_key_takes_one_line() {
         run_client(server.port, "keys tmp*").expect(0, &format!("{line}\n"), "");
         run_client(server.port, "SCAN 0 COUNT 100000").expect(0, &format!("0\n{line}\n"), "");
         run_client(server.port, "--raw KEYS tmp*").expect(0, &format!("{key}\n"), "");
+
+        // The same text as a value is not quoted.
+        server.connect().set("k", key);
+        run_client(server.port, "GET k").expect(0, &format!("{key}\n"), "");
     }
 }
 

@@ -231,6 +231,7 @@ fn a_transaction_that_fails_before_its_exec_is_sent_as_single_lines() {
         (MULTI, "-NOPERM no permissions\r\n", ""),
         (MULTI, HANG_UP, "Connection to … lost, connected to …"),
         (MULTI + 5, HANG_UP, "Connection to … lost, connected to …"),
+        (MULTI + 80, "*an invalid reply\r\n", "Connection to … lost, connected to …"),
     ] {
         let mock = Mock::start(index, reply);
 
