@@ -46,11 +46,12 @@ const SINGLE_LINES: usize = 20;
 /// The most lines in a batch. It makes other clients wait while it locks its keys.
 const BATCH_LINES_MAX: usize = 1_000;
 
-/// So many plain lines stay an `MSET`, although other writes follow. A rare `DEL` would otherwise
-/// turn every batch of a file into a transaction.
+/// A batch that begins with this many plain lines ends before any other write, and so stays an
+/// `MSET`. A rare `DEL` would otherwise turn every batch of a file into a transaction.
 const MSET_LINES_MIN: usize = 100;
 
-/// Up to this number, which is the year 2286 as `PXAT`, a time overflows in no unit.
+/// The largest expiry in a batch. A much larger one could overflow, and fail only inside `EXEC`. As
+/// `PXAT`, this is the year 2286.
 const SAFE_EXPIRY_MAX: i64 = 10_000_000_000_000;
 
 /// A key of this length leaves room for the prefix of any database.
