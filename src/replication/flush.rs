@@ -40,6 +40,8 @@ impl ReplicationManager {
         } else if let Some(sender) = self.cluster.inbound().backlog_sender()
             && self.awaits_returning_member()
         {
+            // The second condition shows that the wait above has run out. Without that wait, a
+            // member that needs only a moment would fail the flush.
             format!("a flush would miss the keys that {sender} is still sending. Retry shortly")
         } else {
             return Ok(());
