@@ -33,7 +33,7 @@ fn only_a_time_that_is_too_short_for_a_healthy_cluster_gets_a_warning() {
 #[test]
 fn only_a_password_file_with_two_different_lines_gets_a_warning() {
     let cases = [
-        ("#comment\nsecret\n", 1),
+        ("#a comment\nsecret\n", 1),
         ("\u{feff}secret\r\nsecret2\r\n", 1),
         ("secret\n\n", 0),
         ("secret \r\n", 0),
