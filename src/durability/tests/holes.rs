@@ -86,18 +86,23 @@ fn a_log_without_a_free_descriptor_waits_until_it_can_look_for_a_hole() {
 fn a_write_fails_if_the_preallocation_after_it_reports_its_loss() {
     const ROOM_FOR_FRAME: usize = 100;
 
-    for is_frame_lost in [false, true] {
-        let disk = ModelDisk::default();
-        let node = LogUser::start(&disk, Role::Raft).unwrap();
-        disk.set_faults(Faults { free_bytes: Some(ROOM_FOR_FRAME), ..Faults::default() });
-        if is_frame_lost {
-            disk.lose_a_page_when_full(0);
+    let full_disk = Faults { free_bytes: Some(ROOM_FOR_FRAME), ..Faults::default() };
+    let full_file = Faults { limits_file_size: true, ..full_disk };
+
+    for faults in [full_disk, full_file] {
+        for is_frame_lost in [false, true] {
+            let disk = ModelDisk::default();
+            let node = LogUser::start(&disk, Role::Raft).unwrap();
+            disk.set_faults(faults);
+            if is_frame_lost {
+                disk.lose_a_page_when_full(0);
+            }
+
+            let result = node.write_frames(1);
+
+            assert_eq!(result.is_err(), is_frame_lost, "{faults:?}: {result:?}");
+            assert_eq!(node.log.backlog_bytes(), None);
         }
-
-        let result = node.write_frames(1);
-
-        assert_eq!(result.is_err(), is_frame_lost, "{result:?}");
-        assert_eq!(node.log.backlog_bytes(), None);
     }
 }
 
