@@ -1,8 +1,10 @@
 //! A real browser, for tests of the web page that a node serves.
 //!
-//! The test starts `chromedriver`, which starts a headless Chromium. Each method of [`Browser`]
-//! sends JSON requests to `chromedriver`, as the W3C WebDriver specification describes. Elements
-//! are identified by CSS selectors.
+//! The test starts `chromedriver`, which starts Chromium's *headless shell*. That is the same
+//! engine without the browser's own user interface, so a start costs a fraction of the time.
+//!
+//! Each method of [`Browser`] sends JSON requests to `chromedriver`, as the W3C WebDriver
+//! specification describes. Elements are identified by CSS selectors.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,9 +16,13 @@ use std::thread;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::requirements::find_on_path;
 use super::{
     ChildGuard, RawConnection, WAIT_TIMEOUT, command_from, have, http, lines_of, poll, wait_until,
 };
+
+/// The browser's program, and also its Debian package.
+const HEADLESS_SHELL: &str = "chromium-headless-shell";
 
 /// How many browsers may run at once. Each one renders as fast as it can, so more would starve the
 /// servers of CPU time.
@@ -92,7 +98,6 @@ fn parse_driver_port(line: &str) -> Option<u16> {
 /// console, and has its background network traffic turned off.
 fn session_request(profile_dir: &Path) -> Value {
     let args = json!([
-        "--headless=new",
         "--no-sandbox",
         "--disable-gpu",
         "--no-first-run",
@@ -104,8 +109,8 @@ fn session_request(profile_dir: &Path) -> Value {
         format!("--user-data-dir={}", profile_dir.display()),
     ]);
     let capabilities = json!({
-        "browserName": "chrome",
-        "goog:chromeOptions": { "args": args },
+        "browserName": "chrome-headless-shell",
+        "goog:chromeOptions": { "binary": find_on_path(HEADLESS_SHELL), "args": args },
         "goog:loggingPrefs": { "browser": "ALL" },
     });
     json!({ "capabilities": { "alwaysMatch": capabilities } })
@@ -122,7 +127,7 @@ pub struct Browser {
 impl Browser {
     /// Starts a browser. If Chromium is not installed, reports a [`skip`] and returns `None`.
     pub fn start() -> Option<Browser> {
-        if !have("chromedriver", "chromium-driver") || !have("chromium", "chromium") {
+        if !have("chromedriver", "chromium-driver") || !have(HEADLESS_SHELL, HEADLESS_SHELL) {
             return None;
         }
 

@@ -4,7 +4,7 @@
 //! with `require!(have("ruby", "ruby"))`. If the program is missing, the test prints `SKIPPED` and
 //! passes. In CI it fails instead, so that a broken installation cannot silently disable tests.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{ChildGuard, clients_folder, command_from, python, run, skip};
@@ -21,8 +21,13 @@ pub fn have(program: &str, package: &str) -> bool {
 
 /// Returns whether `program` is on the `PATH`, without reporting anything.
 pub(super) fn is_on_path(program: &str) -> bool {
+    find_on_path(program).is_some()
+}
+
+/// Returns the file that a shell would run for `program`.
+pub(super) fn find_on_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 /// Runs `probe`, which needs the privilege to do `action`, and returns whether it has succeeded. If
