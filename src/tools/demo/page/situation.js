@@ -90,11 +90,10 @@ function describeSearchForLeader() {
     return "The leader's connection has closed, so an election starts early. That shortcut is an addition to "
       + "basic Raft.";
   }
-  if (followers.length === 0 || !followers.every(hearsNoHeartbeats)) {
+
+  // If only one follower is left, the other node may have just won, with a heartbeat on its way.
+  if (followers.length < 2 || !followers.every(hearsNoHeartbeats)) {
     return "";
-  }
-  if (followers.length === 1) {
-    return describeRunningTimer(followers[0]);
   }
   return `${formatPorts(followers)} hear no heartbeats, so their election timers are running out. Each has a `
     + "random length, and the first to run out starts an election.";
