@@ -44,7 +44,7 @@ const RESTARTING_PHRASES: [&str; 7] = [
 /// The modules whose messages can come from, or be about, a node without a data directory. A Raft
 /// node always has one.
 const MODULES_OF_IN_MEMORY_NODES: [&str; 5] =
-    ["src/node", "src/peers", "src/replication", "src/server", "src/web"];
+    ["src/full/node", "src/full/peers", "src/full/replication", "src/full/server", "src/full/web"];
 
 #[test]
 fn every_section_that_a_message_names_is_on_the_recovery_page() {
@@ -118,7 +118,7 @@ fn unsafe_advice_is_recognized() {
 fn all_messages() -> Vec<String> {
     let mut messages = program_string_literals("src");
 
-    for path in ["src/config/mod.rs", "src/config/options.rs"] {
+    for path in ["src/full/config/mod.rs", "src/full/config/options.rs"] {
         let mut comment = String::new();
         for line in read(path).lines() {
             if let Some(text) = line.strip_prefix("    ///") {

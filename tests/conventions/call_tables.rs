@@ -21,11 +21,11 @@ struct CallTableRow {
 
 #[test]
 fn the_table_of_the_put_path_matches_the_code() {
-    let tables = read_call_tables("src/lib.rs");
+    let tables = read_call_tables("src/full/lib.rs");
     assert_eq!(tables.len(), 1);
     assert_callers_match(&tables[0]);
 
-    let lib = read("src/lib.rs");
+    let lib = read("src/full/lib.rs");
     for CallTableRow { file, .. } in &tables[0] {
         let link = format!("[{file}](../src/kvstore/{file}.html)");
         assert!(lib.contains(&link), "the list below the table in lib.rs lacks {link}");
@@ -35,7 +35,7 @@ fn the_table_of_the_put_path_matches_the_code() {
 /// The map of the source begins with the way from the first store's design into the server.
 #[test]
 fn the_map_of_the_source_names_functions_that_exist() {
-    let map = read("src/README.md");
+    let map = read("src/full/README.md");
     let (entrance, _) = map.split_once("\n## ").expect("a section after the introduction");
 
     let mut function_count = 0;
@@ -52,12 +52,12 @@ fn the_map_of_the_source_names_functions_that_exist() {
     }
 
     assert!(function_count >= 10, "only {function_count} functions were found");
-    assert!(read("src/lib.rs").contains("# The path of a `PUT`"), "the map cites this heading");
+    assert!(read("src/full/lib.rs").contains("# The path of a `PUT`"), "the map cites this heading");
 }
 
 #[test]
 fn the_tables_of_a_write_and_a_read_in_raft_mode_match_the_code() {
-    let tables = read_call_tables("src/consensus/mod.rs");
+    let tables = read_call_tables("src/full/consensus/mod.rs");
     assert_eq!(tables.len(), 2);
 
     for table in &tables {
@@ -67,22 +67,22 @@ fn the_tables_of_a_write_and_a_read_in_raft_mode_match_the_code() {
 
 #[test]
 fn the_table_of_the_way_from_a_channel_to_a_socket_matches_the_code() {
-    assert_only_table_matches("src/replication/link/mod.rs");
+    assert_only_table_matches("src/full/replication/link/mod.rs");
 }
 
 #[test]
 fn the_table_of_a_handshake_matches_the_code() {
-    assert_only_table_matches("src/peers/handshake/mod.rs");
+    assert_only_table_matches("src/full/peers/handshake/mod.rs");
 }
 
 #[test]
 fn the_table_of_a_request_from_a_peer_matches_the_code() {
-    assert_only_table_matches("src/node/peer_requests.rs");
+    assert_only_table_matches("src/full/node/peer_requests.rs");
 }
 
 #[test]
 fn the_table_of_a_leaders_stop_matches_the_code() {
-    assert_only_table_matches("src/consensus/departure.rs");
+    assert_only_table_matches("src/full/consensus/departure.rs");
 }
 
 #[test]
@@ -91,12 +91,12 @@ fn the_tour_recommends_the_raft_files_of_those_tables() {
     let (_, last_section) = tour.split_once("## Files to read whole").expect("a reading list");
     let (reading_list, _) = last_section.split_once("\n---\n").expect("a footer");
 
-    for CallTableRow { file, .. } in read_call_tables("src/consensus/mod.rs").iter().flatten() {
+    for CallTableRow { file, .. } in read_call_tables("src/full/consensus/mod.rs").iter().flatten() {
         let path = match file.strip_prefix("../") {
             Some(path) if path.starts_with("raft/") => format!("src/{path}"),
             // The store is the subject of an earlier page.
             Some(_) => continue,
-            None => format!("src/consensus/{file}"),
+            None => format!("src/full/consensus/{file}"),
         };
         assert!(reading_list.contains(&path), "the reading list lacks {path}");
     }

@@ -13,7 +13,7 @@ use crate::sources::{
     strip_comments_and_tests,
 };
 
-/// The items and modules that `src/raft/` and the state machine may import.
+/// The items and modules that `src/full/raft/` and the state machine may import.
 const RAFT_IMPORTS: &[&str] = &[
     "crate::base::addresses::parse_advertised",
     "crate::base::error",
@@ -57,13 +57,13 @@ const PRELUDE_MACROS: [&str; 4] = ["print!", "println!", "dbg!", "thread_local!"
 
 #[test]
 fn raft_has_no_side_effects() {
-    assert_no_side_effects(&find_files("src/raft", &[".rs"]), RAFT_IMPORTS);
+    assert_no_side_effects(&find_files("src/full/raft", &[".rs"]), RAFT_IMPORTS);
 }
 
 #[test]
 fn the_state_machine_has_no_side_effects() {
-    let mut files = find_files("src/consensus/state_machine", &[".rs"]);
-    files.push(repository().join("src/consensus/creation/forced.rs"));
+    let mut files = find_files("src/full/consensus/state_machine", &[".rs"]);
+    files.push(repository().join("src/full/consensus/creation/forced.rs"));
 
     assert_no_side_effects(&files, &[RAFT_IMPORTS, STATE_MACHINE_IMPORTS].concat());
 }

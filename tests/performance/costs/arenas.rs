@@ -1,4 +1,4 @@
-//! All threads of a server allocate from one arena. `src/cli/memory.rs` explains why, and
+//! All threads of a server allocate from one arena. `src/full/cli/memory.rs` explains why, and
 //! `sizing.rs` measures what that saves, but takes too long for an unoptimized build.
 
 use std::fs;

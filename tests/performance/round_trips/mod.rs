@@ -13,7 +13,7 @@
 //!
 //! The budgets for round trips between peers are generous, but well below one for each request. A
 //! busy machine adds heartbeats, and makes a link send smaller batches. The tests in
-//! `src/peers/anti_entropy/tests.rs` count the exchanges of a round without either.
+//! `src/full/peers/anti_entropy/tests.rs` count the exchanges of a round without either.
 
 mod cluster;
 mod jobs;

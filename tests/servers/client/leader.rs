@@ -20,7 +20,7 @@ fn the_prompt_names_the_leader_whichever_node_is_asked() {
     let mut client = kvstore(format!("client localhost {}", cluster[leader].port));
     let piped = run(&mut client, "PEERS\n").success();
     assert_has(&piped, "voter");
-    assert_lacks_message(piped, "src/tools", "is the leader");
+    assert_lacks_message(piped, "src/full/tools", "is the leader");
 
     cluster[leader].kill();
     wait_for_field(&cluster[follower], "raft_leader", "");
@@ -43,7 +43,7 @@ fn eventual_mode_has_no_leader() {
     let shown = ask_at_prompt(&node);
 
     assert_has(&shown, "live");
-    assert_lacks_message(shown, "src/tools", "leader");
+    assert_lacks_message(shown, "src/full/tools", "leader");
 }
 
 /// Types `PEERS` at the prompt, and returns what the terminal shows.

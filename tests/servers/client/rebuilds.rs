@@ -58,7 +58,7 @@ fn an_older_src_is_compiled_even_if_none_of_its_times_is_new() {
     checkout.run_shell("mkdir older; cp -Rp run_client.sh Cargo.* older; mv src.bak older/src");
 
     // Make the last build newer than all of those times.
-    checkout.run_shell("touch src/main.rs");
+    checkout.run_shell("touch src/full/main.rs");
     wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
     checkout.run_shell("mv target older");
 
@@ -79,7 +79,7 @@ fn check_undo(undo: &str) {
 #[test]
 fn an_edit_that_is_undone_during_a_build_is_compiled_at_the_next_start() {
     let checkout = Checkout::build_edited();
-    checkout.run_shell("touch src/main.rs");
+    checkout.run_shell("touch src/full/main.rs");
     let cargo = format!("{} \"$@\" && {MOVE_BACK}", shell_quote(env!("CARGO")));
     run_with_fake_cargo(&mut checkout.command(), &cargo).expect(0, "edited", "Compiling…");
 
@@ -128,7 +128,7 @@ fn an_edit_of_the_manifest_that_only_cargo_has_seen_can_be_undone() {
 fn a_new_change_time_alone_causes_no_build() {
     let checkout = Checkout::build_edited();
 
-    checkout.run_shell("chmod -R go-r src Cargo.toml && ln src/main.rs backup/main.rs");
+    checkout.run_shell("chmod -R go-r src Cargo.toml && ln src/full/main.rs backup/main.rs");
 
     checkout.start().expect(0, "edited", "");
 }
@@ -140,7 +140,7 @@ fn an_edit_of_the_first_store_is_compiled_only_for_it_and_without_the_library() 
         printf '[[bin]]\nname = "kvstore-first"\npath = "src/first/main.rs"\n' >>Cargo.toml
         mkdir src/first
         echo 'fn main() { print!("first"); }' >src/first/main.rs
-        touch src/lib.rs"#;
+        touch src/full/lib.rs"#;
 
     let checkout = Checkout::build_edited();
     let start_first = || run(checkout.command().arg("--first"), "");
@@ -151,7 +151,7 @@ fn an_edit_of_the_first_store_is_compiled_only_for_it_and_without_the_library() 
     checkout.run_shell("echo 'a typo' >src/first/main.rs");
     start_first().expect(1, "", "Compiling kvstore-first again…Correct the errors above…");
     checkout.start().expect(0, "edited", "");
-    checkout.run_shell("touch src/main.rs");
+    checkout.run_shell("touch src/full/main.rs");
     checkout.start().expect(0, "edited", "Compiling kvstore again…");
 
     let library = checkout.root.path().join("target/release/libkvstore.rlib");
@@ -175,8 +175,8 @@ impl Checkout {
         let checkout = Checkout { root: tempfile::tempdir().unwrap() };
         let root = checkout.root.path();
 
-        fs::create_dir_all(root.join("src/cli")).unwrap();
-        for name in ["run_client.sh", "src/cli/compile.sh"] {
+        fs::create_dir_all(root.join("src/full/cli")).unwrap();
+        for name in ["run_client.sh", "src/full/cli/compile.sh"] {
             fs::copy(repository().join(name), root.join(name)).unwrap();
         }
         let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
@@ -184,7 +184,7 @@ impl Checkout {
             print!("{}{}", include!("words/text.rs"), env!("CARGO_PKG_DESCRIPTION"));
         }"#;
         fs::write(root.join("Cargo.toml"), manifest).unwrap();
-        fs::write(root.join("src/main.rs"), program).unwrap();
+        fs::write(root.join("src/full/main.rs"), program).unwrap();
         checkout.run_shell(EDIT);
 
         // A file from the second in which a build began counts as edited during that build.

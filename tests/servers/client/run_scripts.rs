@@ -176,13 +176,13 @@ fn the_scripts_build_a_checkout_inside_an_unrelated_workspace() {
     fs::write(workspace.path().join("Cargo.toml"), "[workspace]\n").unwrap();
 
     let root = workspace.path().join("checkout");
-    fs::create_dir_all(root.join("src/cli")).unwrap();
-    for name in ["run_client.sh", "src/cli/compile.sh"] {
+    fs::create_dir_all(root.join("src/full/cli")).unwrap();
+    for name in ["run_client.sh", "src/full/cli/compile.sh"] {
         fs::copy(repository().join(name), root.join(name)).unwrap();
     }
     let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
     fs::write(root.join("Cargo.toml"), manifest).unwrap();
-    fs::write(root.join("src/main.rs"), r#"fn main() { println!("it runs"); }"#).unwrap();
+    fs::write(root.join("src/full/main.rs"), r#"fn main() { println!("it runs"); }"#).unwrap();
 
     let output = run(Command::new("sh").arg("run_client.sh").current_dir(&root), "");
 
@@ -196,7 +196,7 @@ fn two_scripts_can_build_at_the_same_time() {
     fs::remove_file(scripts.path().join("target/last_compiled")).unwrap();
 
     // The second build begins and ends during the first one.
-    let cargo = "[ \"$SECOND\" ] || SECOND=yes src/cli/compile.sh";
+    let cargo = "[ \"$SECOND\" ] || SECOND=yes src/full/cli/compile.sh";
 
     run_with_fake_cargo(&mut help_command(scripts.path()), cargo).success();
 }
@@ -220,8 +220,8 @@ fn the_scripts_work_without_permission_to_execute() {
 
     // `src` is a link to the real sources, whose permissions must not change.
     fs::remove_file(root.join("src")).unwrap();
-    fs::create_dir_all(root.join("src/cli")).unwrap();
-    for name in ["run_server.sh", "run_client.sh", "src/cli/compile.sh"] {
+    fs::create_dir_all(root.join("src/full/cli")).unwrap();
+    for name in ["run_server.sh", "run_client.sh", "src/full/cli/compile.sh"] {
         let text = fs::read_to_string(repository().join(name)).unwrap();
         write_with_mode(&root.join(name), &text, 0o644);
     }

@@ -34,7 +34,7 @@ fn a_member_whose_log_was_cut_after_a_crash_is_refused_but_can_be_converted() {
     for options in [&["--check"][..], &[]] {
         let output = run_with(member, options);
         output.expect(1, "…", &format!("…{SHORT_LOG}. Keep this directory…"));
-        assert_lacks_message(&output.stderr, "src/durability", "which is normal after");
+        assert_lacks_message(&output.stderr, "src/full/durability", "which is normal after");
     }
     assert!(directory_contents(&member.directory()) == contents_before, "a file has changed");
 

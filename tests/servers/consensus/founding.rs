@@ -1,6 +1,6 @@
 //! With `--bootstrap-expect`, every node keeps one command line for the cluster's whole life.
 //!
-//! `src/consensus/creation/founding/tests.rs` tries the orders of events. These tests check that
+//! `src/full/consensus/creation/founding/tests.rs` tries the orders of events. These tests check that
 //! real nodes make the surveys, and say what they are waiting for.
 
 use kvstore::config::{Configuration, Settings};
@@ -28,7 +28,7 @@ fn the_cluster_is_created_when_the_last_founder_starts() {
 
     // The silent seed must not be described as if this node ran in eventual mode.
     let peers = wait_for_peers(&cluster[1], "role=unknown");
-    assert_lacks_message(peers, "src/node", "needs_raft");
+    assert_lacks_message(peers, "src/full/node", "needs_raft");
 
     cluster[0].restart();
     cluster.wait_until_ready();
@@ -52,8 +52,8 @@ fn founders_that_start_one_after_another_log_no_problem_and_name_their_leader() 
     let leader = cluster[cluster.leader()].address();
     cluster[cluster.follower()].wait_for_log(&format!("the leader is {leader}"));
     for node in cluster.running() {
-        assert_lacks_message(node.log(), "src/consensus", "has no cluster yet");
-        assert_lacks_message(node.log(), "src/peers", "is not reachable yet");
+        assert_lacks_message(node.log(), "src/full/consensus", "has no cluster yet");
+        assert_lacks_message(node.log(), "src/full/peers", "is not reachable yet");
     }
 }
 
@@ -156,7 +156,7 @@ fn the_only_voter_does_not_wait_for_a_dead_seed_when_it_stops() {
 
     node.wait_for_log("stopped by SHUTDOWN");
     let log = node.take().log();
-    assert_lacks_message(log, "src/consensus", "stopping, although");
+    assert_lacks_message(log, "src/full/consensus", "stopping, although");
 }
 
 /// The remaining member has no keys yet, but it accepts writes, so the other node must not.

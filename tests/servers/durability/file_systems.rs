@@ -111,7 +111,7 @@ fn missing_fsync_or_flock_support_is_reported() {
 
         let failure = result.expect_err("the server does not start");
         assert_has(&failure, reason);
-        assert_lacks_message(failure, "src/durability", "see chown");
+        assert_lacks_message(failure, "src/full/durability", "see chown");
     }
 }
 

@@ -10,7 +10,7 @@
 //! - A lack of threads or descriptors is not taken for a fault of the disk: `resources.rs`.
 //!
 //! Killing a process leaves the page cache intact, so these tests cannot show what a power loss
-//! does. `src/durability/tests/power_loss.rs` does that with a simulated disk.
+//! does. `src/full/durability/tests/power_loss.rs` does that with a simulated disk.
 //!
 //! `sample_data.rs` has the helpers that several of these files share.
 

@@ -26,7 +26,7 @@ fn check_failed_starts(
 
         assert_like(failure.lines().last().unwrap(), format!("…{cause}…"));
         for unsafe_advice in ["damaged files", "choose another directory"] {
-            assert_lacks_message(&failure, "src/durability", unsafe_advice);
+            assert_lacks_message(&failure, "src/full/durability", unsafe_advice);
         }
     }
     panic!("the node never starts");

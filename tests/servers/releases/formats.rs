@@ -68,7 +68,7 @@ fn stored_changes_of_expiry_keep_their_order() {
     assert_eq!(contents, read_expected_contents("touches", "member.json"));
 }
 
-/// `src/replication/tests/saved_state.rs` checks what this directory says about its cluster.
+/// `src/full/replication/tests/saved_state.rs` checks what this directory says about its cluster.
 #[test]
 fn a_directory_with_a_cluster_id_and_a_stopped_member_opens_with_all_data() {
     let copy = Node::copy_of(&format_folder("cluster-id").join("member"));

@@ -1,7 +1,7 @@
 //! One wrong `--peer` does not merge two clusters that have data in their directories.
 //!
 //! Otherwise the values and deletes of a test cluster would win in production wherever they are
-//! newer. `src/peers/members/cluster_id.rs` has the rules.
+//! newer. `src/full/peers/members/cluster_id.rs` has the rules.
 
 use std::fs;
 

@@ -254,7 +254,7 @@ fn the_largest_value_replicates_among_small_ones_in_ci() {
 
     // A refused batch would only delay C, because a link shrinks its batches after each failure.
     for sender in [a, b] {
-        assert_lacks_message(sender.log(), "src/base", "Protocol error");
+        assert_lacks_message(sender.log(), "src/full/base", "Protocol error");
     }
 }
 

@@ -213,7 +213,7 @@ fn a_removed_node_whose_handoff_has_failed_shows_that_and_advises_a_rescue() {
     signal(server.pid(), "TERM");
     assert_eq!(server.exit_code(), Some(0));
     assert_has(server.log(), "rescue its data as in 'Rejoining a cluster'");
-    assert_lacks_message(server.log(), "src/replication", "start the node again");
+    assert_lacks_message(server.log(), "src/full/replication", "start the node again");
 }
 
 /// Cuts B off from A, writes the key `late` to B, and makes A remove B.

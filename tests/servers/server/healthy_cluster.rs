@@ -23,8 +23,8 @@ fn a_new_local_cluster_starts_without_a_warning() {
         let shown = start_and_stop_local_cluster(&format!("{port} --nodes 3 {options}"));
 
         assert_has(&shown, &format!("peer localhost:{} is not listening yet", port + 2));
-        assert_lacks_message(&shown, "src/replication", OVERWRITTEN);
-        assert_lacks_message(&shown, "src/replication", "peers known");
+        assert_lacks_message(&shown, "src/full/replication", OVERWRITTEN);
+        assert_lacks_message(&shown, "src/full/replication", "peers known");
         let (start, _stop) = shown.split_once("Server started on ports").unwrap();
         assert!(!start.contains("WARN"), "{start}");
     }

@@ -65,7 +65,7 @@ fn a_node_says_that_its_data_directory_is_new_only_if_it_creates_it() {
     };
 
     assert_has(log_of_start(), NOTE);
-    assert_lacks_message(log_of_start(), "src/startup", NOTE);
+    assert_lacks_message(log_of_start(), "src/full/startup", NOTE);
 }
 
 /// Stores may share a directory on purpose, so a wrong port or number of nodes is not refused.
@@ -89,7 +89,7 @@ fn a_start_names_the_nodes_of_its_directory_that_it_leaves_out() {
         lines_of(supervisor.0.stderr.take()).collect::<String>()
     };
 
-    assert_lacks_message(run_cluster(first, 3), "src/startup", "also has the data of");
+    assert_lacks_message(run_cluster(first, 3), "src/full/startup", "also has the data of");
 
     // The user passes too few nodes, then another port, and then no `--nodes`.
     assert_has(run_cluster(first, 2), &format!("does not start ({third})"));
@@ -119,7 +119,7 @@ fn a_node_outside_the_ports_of_its_cluster_warns_and_still_joins() {
     outsider.wait_for_log(WARNING);
     assert_like(outsider.log(), format!("…'kvstore server {outside}'…"));
     replicate(&outsider, "SET name Dylan", &member);
-    assert_lacks_message(member.log(), "src/config", WARNING);
+    assert_lacks_message(member.log(), "src/full/config", WARNING);
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn every_command_needs_the_password() {
 #[test]
 fn every_subcommand_needs_the_password() {
     let server = Server::with_password("secret", &[]);
-    let subcommands = subcommands_in(&["src/server"]);
+    let subcommands = subcommands_in(&["src/full/server"]);
     assert!(subcommands.contains("SETNAME"), "the subcommands have moved: {subcommands:?}");
 
     for spec in protected_commands() {
@@ -76,7 +76,7 @@ fn every_subcommand_needs_the_password() {
 #[test]
 fn every_peer_request_needs_the_password() {
     let server = Server::with_password("secret", &[]);
-    let subcommands = subcommands_in(&["src/peers/messages/requests.rs", "src/server/commands.rs"]);
+    let subcommands = subcommands_in(&["src/full/peers/messages/requests.rs", "src/full/server/commands.rs"]);
     for known in ["MERGE", "VOTE", "FORGET"] {
         assert!(subcommands.contains(known), "the peer requests have moved: {subcommands:?}");
     }

@@ -102,8 +102,8 @@ fn a_node_does_not_wait_for_a_stopped_peer_if_another_has_its_writes() {
     signal(server.pid(), "TERM");
 
     server.wait_for_log("stopped by a signal");
-    assert_lacks_message(server.log(), "src/replication", "waiting for a peer to come back");
-    assert_lacks_message(server.log(), "src/replication", "stopping with");
+    assert_lacks_message(server.log(), "src/full/replication", "waiting for a peer to come back");
+    assert_lacks_message(server.log(), "src/full/replication", "stopping with");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_raft_leader_that_has_lost_its_majority_does_not_wait_for_its_peers() {
 
     assert_eq!(leader.exit_code(), Some(0));
     leader.wait_for_log("stopped by a signal");
-    assert_lacks_message(leader.log(), "src/consensus", "stopping, although");
+    assert_lacks_message(leader.log(), "src/full/consensus", "stopping, although");
 }
 
 #[test]

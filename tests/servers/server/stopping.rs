@@ -80,7 +80,7 @@ fn a_raft_node_does_not_wait_for_a_client_that_ignores_the_replies_to_its_reads(
 
     node.wait_for_log("stopped by SHUTDOWN");
     let log = node.take().log();
-    assert_lacks_message(log, "src/consensus", "in doubt");
+    assert_lacks_message(log, "src/full/consensus", "in doubt");
 }
 
 #[test]

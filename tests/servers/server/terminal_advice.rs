@@ -58,7 +58,7 @@ fn text_that_is_typed_at_a_local_cluster_gets_a_hint_and_counts_as_enter() {
         for line in ["", "  ", "./run_server.sh 9000"] {
             run_client(port, "SHUTDOWN").success();
             cluster.wait_for("To restart it, press Enter");
-            assert_lacks_message(&cluster.shown, "src/tools", NOT_RUN);
+            assert_lacks_message(&cluster.shown, "src/full/tools", NOT_RUN);
 
             cluster.type_line(line);
             wait_until("the node is back", || run_client(port, "PING").stdout == "PONG\n");
@@ -129,7 +129,7 @@ fn a_piped_line_restarts_a_node_without_a_hint() {
     // A hint would come before this later line.
     run_client(port, "SHUTDOWN").success();
     cluster.wait_for("To restart it, press Enter");
-    assert_lacks_message(&cluster.shown, "src/tools", NOT_RUN);
+    assert_lacks_message(&cluster.shown, "src/full/tools", NOT_RUN);
 }
 
 #[test]
@@ -204,8 +204,8 @@ fn a_server_gives_no_advice_that_does_not_apply() {
         run(&mut client, "").success();
         server.wait_for("stopped ");
 
-        assert_lacks_message(&server.shown, "src/tools", HOW_TO_STOP);
-        assert_lacks_message(&server.shown, "src/tools", HOW_TO_SIGN_IN);
+        assert_lacks_message(&server.shown, "src/full/tools", HOW_TO_STOP);
+        assert_lacks_message(&server.shown, "src/full/tools", HOW_TO_SIGN_IN);
     }
 }
 
@@ -224,7 +224,7 @@ fn only_the_prompt_says_how_to_run_a_program() {
 
         let piped = run(&mut kvstore(&client_args), format!("{line}\n")).stdout;
         assert_has(&piped, "Unknown command");
-        assert_lacks_message(piped, "src/tools", HOW_TO_RUN);
+        assert_lacks_message(piped, "src/full/tools", HOW_TO_RUN);
     }
 }
 
@@ -246,6 +246,6 @@ fn only_the_prompt_advises_auth() {
     let piped = run(&mut kvstore(&client_args), "GET name\n").stderr;
     for output in [single_command, piped] {
         assert_has(&output, "Authentication required");
-        assert_lacks_message(output, "src/tools", HOW_TO_AUTHENTICATE);
+        assert_lacks_message(output, "src/full/tools", HOW_TO_AUTHENTICATE);
     }
 }

@@ -33,7 +33,7 @@ fn enter_restarts_a_node_while_the_cluster_is_not_ready() {
     cluster.type_line("");
 
     wait_for_start(&mut cluster, port);
-    assert_lacks_message(&cluster.shown, "src/tools", ANNOUNCEMENT);
+    assert_lacks_message(&cluster.shown, "src/full/tools", ANNOUNCEMENT);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn the_announcement_waits_for_a_node_that_has_failed_to_start() {
     cluster.type_line("");
 
     cluster.wait_for(&format!("Starting node on port {}", port + 1));
-    assert_lacks_message(&cluster.shown, "src/tools", ANNOUNCEMENT);
+    assert_lacks_message(&cluster.shown, "src/full/tools", ANNOUNCEMENT);
     cluster.wait_for(ANNOUNCEMENT);
 }
 
@@ -99,7 +99,7 @@ fn a_cluster_whose_nodes_all_exit_succeeds_only_if_they_were_asked_to_stop() {
         }
 
         cluster.wait_for(&format!("exit code {exit_code}\n"));
-        assert_lacks_message(&cluster.shown, "src/tools", ANNOUNCEMENT);
+        assert_lacks_message(&cluster.shown, "src/full/tools", ANNOUNCEMENT);
     }
 }
 
@@ -113,7 +113,7 @@ fn ctrl_c_ends_the_wait_for_readiness() {
     cluster.type_keys(CTRL_C);
 
     cluster.wait_for("exit code 0\n");
-    assert_lacks_message(&cluster.shown, "src/tools", ANNOUNCEMENT);
+    assert_lacks_message(&cluster.shown, "src/full/tools", ANNOUNCEMENT);
 }
 
 /// A user may already have typed the next command for the shell.

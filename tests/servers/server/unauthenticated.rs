@@ -94,7 +94,7 @@ fn two_passwords_are_valid_during_a_rotation() {
 
     // Only the file with mode 0644 causes a warning.
     first.wait_for_log("others can read the password file");
-    assert_lacks_message(second.log(), "src/base", "others can read");
+    assert_lacks_message(second.log(), "src/full/base", "others can read");
 }
 
 /// A password is also accepted without its trailing whitespace, which would leave an empty one.

@@ -139,8 +139,8 @@ fn a_refused_batch_is_neither_received_nor_acknowledged() {
     b.wait_for_log("received \"accepted\"");
 
     assert_has(b.log(), "stored \"refused\"");
-    assert_lacks_message(steps(&b).join("\n"), "src/replication", "has acknowledged");
-    assert_lacks_message(steps(&a).join("\n"), "src/replication", "received ");
+    assert_lacks_message(steps(&b).join("\n"), "src/full/replication", "has acknowledged");
+    assert_lacks_message(steps(&a).join("\n"), "src/full/replication", "received ");
 }
 
 /// While the tombstone is collected, the nodes exchange polls and rounds of anti-entropy.

@@ -227,7 +227,7 @@ fn a_restore_may_leave_a_server_that_has_accepted_no_write() {
 
     let output = Output::wait_for(client);
     output.expect(1, "", "…keys written: 0 …not written: 1 key, 'refused'…");
-    assert_lacks_message(output.stderr, "src/tools", "may have lost");
+    assert_lacks_message(output.stderr, "src/full/tools", "may have lost");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Who may use the HTTP API. A browser sends requests on behalf of any site that its user visits,
-//! even to `localhost`, so a node must tell its own page from all others. `src/web/access.rs`
+//! even to `localhost`, so a node must tell its own page from all others. `src/full/web/access.rs`
 //! describes the attacks.
 
 use super::requests::{CREDENTIALS, PUT_HEAD};
@@ -19,7 +19,7 @@ fn with_a_password_only_the_probes_are_open() {
         assert_eq!(response.header("WWW-Authenticate"), None, "{target}");
     }
 
-    let mut routes = byte_string_literals(&["src/web"]);
+    let mut routes = byte_string_literals(&["src/full/web"]);
     routes.retain(|route| route.starts_with('/') && !PROBES.contains(&route.as_str()));
     assert!(routes.contains("/records/"), "the routes have moved: {routes:?}");
 

@@ -2,7 +2,7 @@
 //!
 //! A client stores a value for one minute, and then node A's wall clock jumps an hour ahead. If A
 //! believed its clock, the value would expire at once. Instead, A must go by *cluster time*, on
-//! which most nodes agree (`src/base/clock.rs`). The simulation knows the true time, so it can
+//! which most nodes agree (`src/full/base/clock.rs`). The simulation knows the true time, so it can
 //! check both each node's cluster time and the moment at which each value expires.
 //!
 //! Raft mode uses the same code for cluster time, so its simulation does not repeat this.

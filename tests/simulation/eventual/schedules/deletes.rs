@@ -3,7 +3,7 @@
 //! Node A deletes a key and later drops the tombstone. If the old value still exists anywhere, A
 //! will take it for a new write. Each schedule hides that value in another place: in a delayed
 //! batch, on an offline member, on a disk, or in a backup.
-//! `src/replication/tombstones/stability.rs` explains how the nodes rule these out, and
+//! `src/full/replication/tombstones/stability.rs` explains how the nodes rule these out, and
 //! `../scripts/` shows the main cases message by message.
 
 use kvstore::store::Size;

@@ -2,7 +2,7 @@
 //!
 //! A new node must not be ready with none or a part of the data. But once it has a copy, it must
 //! not wait for nodes that it does not need. These schedules look for both mistakes in
-//! `src/replication/readiness/`.
+//! `src/full/replication/readiness/`.
 
 use super::readiness::is_ready;
 use super::{A, B, C, D};
