@@ -1,1 +1,0 @@
-performance/compare_instructions.sh

@@ -1,1 +1,0 @@
-performance/compare_with_etcd.sh
