@@ -7,7 +7,7 @@
 //! viewer. Its route has four parts, and chapters 3 to 13 each have a task that a command checks.
 //!
 //! 1. **Copies.** Learn why a store keeps copies, and break a cluster in the demo. Then read and
-//!    change two small stores: the [first](crate::book::first) replicates naively, and the
+//!    change two small stores: the first, in `src/first/`, replicates naively, and the
 //!    [second](crate::book::second) is eventually consistent.
 //! 2. **Raft.** The [third](crate::book::third) store elects a leader, and replicates a log.
 //! 3. **Practical Raft.** Give that store group commit, ReadIndex, pre-vote and snapshots.
@@ -72,7 +72,7 @@
 //! to the reply. Indentation shows who calls whom.
 //!
 //! ```text
-//! function                  file in src/                      what it does
+//! function                  file in src/full/                 what it does
 //! [the thread `accept`, once for each connection]
 //! run_accept_loop           server/accept.rs                  waits for a client to connect
 //!  spawn_client_thread      server/accept.rs                  claims a slot, and spawns a thread
@@ -155,6 +155,8 @@
 //! A public struct or enum may grow. So end a literal with `..Default::default()`, and give a
 //! `match` a wildcard arm.
 
+// Without this feature the library is empty, so the first store builds without waiting for it.
+#![cfg(feature = "full")]
 // The documentation shows private items too: see `.cargo/config.toml`.
 #![allow(rustdoc::private_intra_doc_links)]
 #![warn(clippy::unwrap_used, clippy::expect_used)]

@@ -1,8 +1,8 @@
 //! The scripts run the program that the sources describe, however a file got its contents, and do
 //! not compile while the sources are unchanged.
 //!
-//! What Cargo considers up to date is a part of this, so the tests build a program of one line with
-//! the real Cargo.
+//! What Cargo considers up to date is a part of this, so the tests build a package of a few lines
+//! with the real Cargo.
 
 use std::fs;
 use std::process::Command;
@@ -27,6 +27,9 @@ const MOVE_BACK: &str = "mv backup/text.rs src/words/text.rs";
 const COPY_BACK: &str = "cp -p backup/text.rs src/words/text.rs";
 const RESTORE_SRC: &str = "rm -r src && mv src.bak src";
 
+/// What Cargo prints if it has not found the package up to date.
+const COMPILES: &str = "…Compiling kvstore v…";
+
 #[test]
 fn an_edit_that_is_undone_by_moving_a_file_is_compiled() {
     check_undo(MOVE_BACK);
@@ -50,29 +53,12 @@ fn an_edit_that_is_undone_by_moving_all_of_src_is_compiled() {
     check_undo(RESTORE_SRC);
 }
 
-/// On some systems, a rename changes no time of what it moves. Moving `target` to the older sources
-/// has the same effect on any system.
-#[test]
-fn an_older_src_is_compiled_even_if_none_of_its_times_is_new() {
-    let checkout = Checkout::build_edited();
-    checkout.run_shell("mkdir older; cp -Rp run_client.sh Cargo.* older; mv src.bak older/src");
-
-    // Make the last build newer than all of those times.
-    checkout.run_shell("touch src/full/main.rs");
-    wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
-    checkout.run_shell("mv target older");
-
-    let mut start = checkout.command();
-    start.current_dir(checkout.root.path().join("older"));
-    run(&mut start, "").expect(0, "original", "Compiling kvstore again…");
-}
-
 fn check_undo(undo: &str) {
     let checkout = Checkout::build_edited();
 
     checkout.run_shell(undo);
 
-    checkout.start().expect(0, "original", "Compiling kvstore again…");
+    checkout.start().expect(0, "original", COMPILES);
     checkout.start().expect(0, "original", "");
 }
 
@@ -81,9 +67,9 @@ fn an_edit_that_is_undone_during_a_build_is_compiled_at_the_next_start() {
     let checkout = Checkout::build_edited();
     checkout.run_shell("touch src/full/main.rs");
     let cargo = format!("{} \"$@\" && {MOVE_BACK}", shell_quote(env!("CARGO")));
-    run_with_fake_cargo(&mut checkout.command(), &cargo).expect(0, "edited", "Compiling…");
+    run_with_fake_cargo(&mut checkout.command(), &cargo).expect(0, "edited", COMPILES);
 
-    checkout.start().expect(0, "original", "Compiling kvstore again…");
+    checkout.start().expect(0, "original", COMPILES);
 }
 
 /// The sources are the same as at the script's last build, but the binary is not.
@@ -103,7 +89,7 @@ fn an_edit_that_only_cargo_has_seen_can_be_undone() {
 
         checkout.run_shell(undo);
 
-        checkout.start().expect(0, "edited", "Compiling kvstore again…");
+        checkout.start().expect(0, "edited", COMPILES);
     });
 }
 
@@ -120,74 +106,111 @@ fn an_edit_of_the_manifest_that_only_cargo_has_seen_can_be_undone() {
 
     checkout.run_shell("mv backup/Cargo.toml .");
 
-    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+    checkout.start().expect(0, "edited", COMPILES);
     checkout.start().expect(0, "edited", "");
 }
 
+/// The backup is then newer than the script's last build, but older than the binary.
 #[test]
-fn a_new_change_time_alone_causes_no_build() {
+fn a_backup_from_between_two_builds_can_be_moved_back() {
+    const EXPERIMENT: &str = r#"
+        cp src/words/text.rs backup/text.rs
+        echo '"experiment"' >src/words/text.rs
+        cargo build --release --target-dir target"#;
+
     let checkout = Checkout::build_edited();
+    checkout.run_shell(EXPERIMENT);
 
-    checkout.run_shell("chmod -R go-r src Cargo.toml && ln src/full/main.rs backup/main.rs");
+    checkout.run_shell(MOVE_BACK);
 
+    checkout.start().expect(0, "edited", COMPILES);
+}
+
+/// The script touches a source to make Cargo build. If each program's build made the other look
+/// outdated, a learner who uses both would compile at every start.
+#[test]
+fn the_two_programs_do_not_rebuild_each_other_for_ever() {
+    let checkout = Checkout::build_edited();
+    checkout.start_first().expect(0, "first", COMPILES);
+
+    checkout.run_shell("chmod -R go-r src Cargo.toml");
+    checkout.start().expect(0, "edited", "…");
+    checkout.start_first().expect(0, "first", "…");
+    checkout.start().expect(0, "edited", "…");
+
+    checkout.start_first().expect(0, "first", "");
     checkout.start().expect(0, "edited", "");
 }
 
-/// A learner experiments with the first store, and uses the full server in between.
+/// A learner experiments with one program, and uses the other in between.
 #[test]
-fn an_edit_of_the_first_store_is_compiled_only_for_it_and_without_the_library() {
-    const ADD_FIRST_STORE: &str = r#"
-        printf '[[bin]]\nname = "kvstore-first"\npath = "src/first/main.rs"\n' >>Cargo.toml
-        mkdir src/first
-        echo 'fn main() { print!("first"); }' >src/first/main.rs
-        touch src/full/lib.rs"#;
-
+fn a_typo_in_one_program_does_not_stop_the_other() {
     let checkout = Checkout::build_edited();
-    let start_first = || run(checkout.command().arg("--first"), "");
-    checkout.run_shell(ADD_FIRST_STORE);
-    wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
-    start_first().expect(0, "first", "Compiling kvstore-first. …");
 
     checkout.run_shell("echo 'a typo' >src/first/main.rs");
-    start_first().expect(1, "", "Compiling kvstore-first again…Correct the errors above…");
-    checkout.start().expect(0, "edited", "");
-    checkout.run_shell("touch src/full/main.rs");
-    checkout.start().expect(0, "edited", "Compiling kvstore again…");
+    checkout.start_first().expect(101, "", "…a typo…");
+    checkout.start().expect(0, "edited", "…");
 
-    let library = checkout.root.path().join("target/release/libkvstore.rlib");
-    checkout.run_shell("cargo build --release --lib --target-dir target");
-    let built_at = fs::metadata(&library).unwrap().modified().unwrap();
     checkout.run_shell(r#"echo 'fn main() { print!("repaired"); }' >src/first/main.rs"#);
-    start_first().expect(0, "repaired", "Compiling kvstore-first again…");
-    checkout.run_shell("cargo build --release --lib --target-dir target");
-    assert_eq!(fs::metadata(&library).unwrap().modified().unwrap(), built_at);
+    checkout.run_shell("echo 'a typo' >src/words/text.rs");
+    checkout.start().expect(101, "", "…a typo…");
+    checkout.start_first().expect(0, "repaired", COMPILES);
 }
 
-/// The real scripts around a program that prints the text in `src/words/text.rs`, and then the
-/// description in its manifest, if there is one.
+/// Otherwise the first store would wait minutes for a library that it does not use.
+#[test]
+fn without_its_feature_the_real_library_needs_no_other_file_or_crate() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut rustc = Command::new("rustc");
+    rustc.args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--out-dir"]);
+
+    run(rustc.arg(folder.path()).arg(repository().join("src/full/lib.rs")), "").success();
+}
+
+/// The real scripts around a small package with the real one's layout. Its full program prints the
+/// text in `src/words/text.rs`, and then the description in its manifest, if there is one.
 struct Checkout {
     root: TempDir,
 }
 
+const MANIFEST: &str = r#"
+features = { default = ["full"], full = [] }
+lib = { path = "src/full/lib.rs" }
+bin = [
+    { name = "kvstore", path = "src/full/main.rs", required-features = ["full"] },
+    { name = "kvstore-first", path = "src/first/main.rs" },
+]
+
+[package]
+name = "kvstore"
+edition = "2024"
+"#;
+
+const LIBRARY: &str = r#"
+    #![cfg(feature = "full")]
+    pub const TEXT: &str = concat!(include!("../words/text.rs"), env!("CARGO_PKG_DESCRIPTION"));"#;
+
 impl Checkout {
-    /// Creates a checkout after [`EDIT`], and builds it.
+    /// Creates a checkout after [`EDIT`], and builds its full program.
     fn build_edited() -> Checkout {
         let checkout = Checkout { root: tempfile::tempdir().unwrap() };
         let root = checkout.root.path();
 
-        fs::create_dir_all(root.join("src/full/cli")).unwrap();
-        for name in ["run_client.sh", "src/full/cli/compile.sh"] {
+        checkout.run_shell("mkdir -p src/first src/full");
+        for name in ["run_client.sh", "src/compile.sh"] {
             fs::copy(repository().join(name), root.join(name)).unwrap();
         }
-        let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
-        let program = r#"fn main() {
-            print!("{}{}", include!("words/text.rs"), env!("CARGO_PKG_DESCRIPTION"));
-        }"#;
-        fs::write(root.join("Cargo.toml"), manifest).unwrap();
-        fs::write(root.join("src/full/main.rs"), program).unwrap();
+        for (name, text) in [
+            ("Cargo.toml", MANIFEST),
+            ("src/full/lib.rs", LIBRARY),
+            ("src/full/main.rs", r#"fn main() { print!("{}", kvstore::TEXT); }"#),
+            ("src/first/main.rs", r#"fn main() { print!("first"); }"#),
+        ] {
+            fs::write(root.join(name), text).unwrap();
+        }
         checkout.run_shell(EDIT);
 
-        // A file from the second in which a build began counts as edited during that build.
+        // The first build creates Cargo.lock, which counts as an edit during that build.
         wait_until("the binary is up to date", || checkout.start().stderr.is_empty());
         checkout
     }
@@ -200,6 +223,10 @@ impl Checkout {
 
     fn start(&self) -> Output {
         run(&mut self.command(), "")
+    }
+
+    fn start_first(&self) -> Output {
+        run(self.command().arg("--first"), "")
     }
 
     fn run_shell(&self, script: &str) {

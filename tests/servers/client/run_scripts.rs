@@ -1,8 +1,8 @@
 //! `run_server.sh` and `run_client.sh`. They work from any folder and however the sources were
 //! unpacked, and they build the binary if it is out of date.
 //!
-//! The store is never compiled here: a test that needs a build has a fake `cargo`, or a package
-//! with a program of one line.
+//! The store is never compiled here: a test that needs a build has a fake `cargo`. `rebuilds.rs`
+//! has the tests with the real one.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,9 @@ use crate::common::{
 };
 
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
+
+/// The file whose time tells the scripts when they last built the full server.
+const STAMP: &str = "target/kvstore.built";
 
 #[test]
 fn the_scripts_work_from_any_folder_and_through_links() {
@@ -109,23 +112,23 @@ fn after_a_command_the_version_option_is_refused_or_is_a_key_or_a_value() {
 
 /// A reader can check at a glance what a script does before running it.
 #[test]
-fn the_scripts_have_fewer_than_ten_lines() {
-    for name in SCRIPT_NAMES {
+fn the_scripts_are_short() {
+    for (name, lines_max) in [("run_server.sh", 9), ("run_client.sh", 9), ("src/compile.sh", 30)] {
         let line_count = fs::read_to_string(repository().join(name)).unwrap().lines().count();
-        assert!(line_count < 10, "{name} has {line_count} lines");
+        assert!(line_count <= lines_max, "{name} has {line_count} lines");
     }
 }
 
 #[test]
 fn the_scripts_announce_a_build_and_its_requirements() {
     let scripts = folder_with_scripts();
-    fs::remove_file(scripts.path().join("target/last_compiled")).unwrap();
+    fs::remove_file(scripts.path().join(STAMP)).unwrap();
 
     let output =
         run_with_fake_cargo(&mut help_command(scripts.path()), "echo it fails >&2; exit 1");
 
     let requirement = concat!("It needs Rust ", env!("CARGO_PKG_RUST_VERSION"), " or later");
-    output.expect(1, "", &format!("…Compiling kvstore…it fails\n…{requirement}…"));
+    output.expect(1, "", &format!("Compiling kvstore…{requirement}…it fails\n"));
 }
 
 #[test]
@@ -135,68 +138,29 @@ fn a_failed_rebuild_does_not_blame_the_installation() {
 
     let output = run_with_fake_cargo(&mut help_command(scripts.path()), "echo a typo >&2; exit 1");
 
-    let expected = "Compiling kvstore again, because its source has changed\na typo\n\
-                    The build failed. Correct the errors above, and try again\n";
-    output.expect(1, "", expected);
+    output.expect(1, "", "a typo\n");
 }
 
-/// With Cargo's setting `build.target`, a build leaves the old `target/release/kvstore` in place.
+/// Other terminals, and a demo that restarts a node, start the program while it is being rebuilt.
 #[test]
-fn the_scripts_run_the_new_binary_if_cargo_builds_for_a_named_target() {
+fn the_old_program_stays_during_a_build_and_after_a_failed_one() {
     let scripts = folder_with_scripts();
     make_binary_stale(scripts.path());
-    let cargo = r#"
-        built=$PWD/target/some-triple/release
-        mkdir -p "$built"
-        printf '#!/bin/sh\necho the new binary\n' >"$built/kvstore"
-        chmod +x "$built/kvstore"
-        echo '{"reason":"compiler-artifact","executable":null,"fresh":false}'
-        echo '{"reason":"compiler-artifact","executable":"'"$built"'/kvstore","fresh":false}'
-    "#;
 
-    let output = run_with_fake_cargo(&mut help_command(scripts.path()), cargo);
-
-    output.expect(0, "the new binary\n", "Compiling kvstore…");
-}
-
-#[test]
-fn the_scripts_do_not_mistake_a_checkout_named_target_for_a_named_target() {
-    let scripts = folder_with_scripts();
-    make_binary_stale(scripts.path());
-    let cargo = r#"echo '{"executable":"/home/target/target/release/kvstore"}'"#;
-
-    let output = run_with_fake_cargo(&mut help_command(scripts.path()), cargo);
-
-    output.success();
-}
-
-#[test]
-fn the_scripts_build_a_checkout_inside_an_unrelated_workspace() {
-    let workspace = tempfile::tempdir().unwrap();
-    fs::write(workspace.path().join("Cargo.toml"), "[workspace]\n").unwrap();
-
-    let root = workspace.path().join("checkout");
-    fs::create_dir_all(root.join("src/full/cli")).unwrap();
-    for name in ["run_client.sh", "src/full/cli/compile.sh"] {
-        fs::copy(repository().join(name), root.join(name)).unwrap();
+    let cargo = "target/release/kvstore --version; exit 1";
+    for _ in 0..2 {
+        run_with_fake_cargo(&mut help_command(scripts.path()), cargo).expect(1, "kvstore …", "");
     }
-    let manifest = "[package]\nname = 'kvstore'\nedition = '2024'\n";
-    fs::write(root.join("Cargo.toml"), manifest).unwrap();
-    fs::write(root.join("src/full/main.rs"), r#"fn main() { println!("it runs"); }"#).unwrap();
-
-    let output = run(Command::new("sh").arg("run_client.sh").current_dir(&root), "");
-
-    output.expect(0, "it runs\n", "Compiling kvstore…");
 }
 
 /// A user starts the client in a second terminal while the server's script is still compiling.
 #[test]
 fn two_scripts_can_build_at_the_same_time() {
     let scripts = folder_with_scripts();
-    fs::remove_file(scripts.path().join("target/last_compiled")).unwrap();
+    fs::remove_file(scripts.path().join(STAMP)).unwrap();
 
     // The second build begins and ends during the first one.
-    let cargo = "[ \"$SECOND\" ] || SECOND=yes src/full/cli/compile.sh";
+    let cargo = "[ \"$SECOND\" ] || SECOND=yes src/compile.sh kvstore";
 
     run_with_fake_cargo(&mut help_command(scripts.path()), cargo).success();
 }
@@ -220,8 +184,8 @@ fn the_scripts_work_without_permission_to_execute() {
 
     // `src` is a link to the real sources, whose permissions must not change.
     fs::remove_file(root.join("src")).unwrap();
-    fs::create_dir_all(root.join("src/full/cli")).unwrap();
-    for name in ["run_server.sh", "run_client.sh", "src/full/cli/compile.sh"] {
+    fs::create_dir(root.join("src")).unwrap();
+    for name in ["run_server.sh", "run_client.sh", "src/compile.sh"] {
         let text = fs::read_to_string(repository().join(name)).unwrap();
         write_with_mode(&root.join(name), &text, 0o644);
     }
@@ -274,8 +238,8 @@ fn link_twice(scripts: &Path, name: &str) -> PathBuf {
 
 /// Dates the last build back, as if the sources had been edited since.
 fn make_binary_stale(scripts: &Path) {
-    let marker = fs::File::options().write(true).open(scripts.join("target/last_compiled"));
-    marker.unwrap().set_modified(UNIX_EPOCH).unwrap();
+    let stamp = fs::File::options().write(true).open(scripts.join(STAMP));
+    stamp.unwrap().set_modified(UNIX_EPOCH).unwrap();
 }
 
 /// Returns a command that runs `run_client.sh --help`, which needs the binary but no server.

@@ -1,0 +1,29 @@
+#!/bin/sh
+# Builds a program for the two scripts, unless it is up to date: compile.sh kvstore | kvstore-first
+CDPATH='' cd "$(dirname "$0")/.." || exit
+program=$1 binary=target/release/$1 stamp=target/$1.built
+case $program in
+kvstore-first) folder=src/first features='' duration="half a minute" ;;
+*) folder=src/full features=full duration="one to three minutes" ;;
+esac
+
+# Cargo needs a tenth of a second to find nothing to do, which adds up in a loop of client calls.
+if [ -x "$binary" ] && [ -e "$stamp" ]; then
+    # Cargo goes by modification times, so it misses `mv node.rs.bak node.rs`. Such a file has a new
+    # change time, compared with this script's last build, or with a later one that was run by hand.
+    restored=$(find src Cargo.toml Cargo.lock \
+        -cnewer "$stamp" ! -newer "$stamp" -o -cnewer "$binary" ! -newer "$binary" 2>/dev/null)
+    [ -z "$restored" ] || touch -c "$folder/main.rs" "$folder/lib.rs"
+    [ -n "$(find src Cargo.toml Cargo.lock -newer "$stamp")" ] || exit 0
+else
+    echo "Compiling $program. The first build takes $duration." >&2
+    echo "It needs Rust 1.100 or later (https://rustup.rs) and a C linker." >&2
+fi
+
+# The stamp gets the time of the build's start, so that an edit during the build causes another.
+mkdir -p target && touch "$stamp.$$" || exit
+trap 'rm -f "$stamp.$$"' EXIT
+# rustup installs cargo here, but the directory is not in PATH until the next login.
+PATH=$PATH:$HOME/.cargo/bin
+cargo build --release --bin "$program" --no-default-features --features "$features" \
+    --target-dir target && mv -f "$stamp.$$" "$stamp"
