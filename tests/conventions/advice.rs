@@ -116,7 +116,7 @@ fn unsafe_advice_is_recognized() {
 
 /// Returns the program's string literals, and the doc comments from which `--help` is made.
 fn all_messages() -> Vec<String> {
-    let mut messages = program_string_literals("src");
+    let mut messages = program_string_literals("src/full");
 
     for path in ["src/full/config/mod.rs", "src/full/config/options.rs"] {
         let mut comment = String::new();

@@ -13,7 +13,7 @@ struct CallTableRow {
     /// The row's indentation.
     depth: usize,
     function: String,
-    /// The file as the table names it, relative to `src/` if the table's header says so, and
+    /// The file as the table names it, relative to `src/full/` if the table's header says so, and
     /// otherwise to the directory of the table's own file.
     file: String,
     body: String,
@@ -32,19 +32,21 @@ fn the_table_of_the_put_path_matches_the_code() {
     }
 }
 
-/// The map of the source begins with the way from the first store's design into the server.
+/// The map of the full server shows the way from the first store's design into the server.
 #[test]
 fn the_map_of_the_source_names_functions_that_exist() {
     let map = read("src/full/README.md");
-    let (entrance, _) = map.split_once("\n## ").expect("a section after the introduction");
+    let section = map.split("\n## ").find(|section| section.starts_with("The path of a write\n"));
 
     let mut function_count = 0;
-    for row in entrance.lines().filter(|line| line.starts_with('|')) {
+    for row in
+        section.expect("the map has this section").lines().filter(|line| line.starts_with('|'))
+    {
         // Every second part lies between backticks: first the file, and then its functions.
         let mut names = row.split('`').skip(1).step_by(2);
         let Some(file) = names.next() else { continue };
 
-        let code = read(format!("src/{file}"));
+        let code = read(format!("src/full/{file}"));
         for function in names {
             assert!(function_body(&code, function).is_some(), "{file} lacks `{function}`");
             function_count += 1;
@@ -52,7 +54,10 @@ fn the_map_of_the_source_names_functions_that_exist() {
     }
 
     assert!(function_count >= 10, "only {function_count} functions were found");
-    assert!(read("src/full/lib.rs").contains("# The path of a `PUT`"), "the map cites this heading");
+    assert!(
+        read("src/full/lib.rs").contains("# The path of a `PUT`"),
+        "the map cites this heading"
+    );
 }
 
 #[test]
@@ -91,9 +96,10 @@ fn the_tour_recommends_the_raft_files_of_those_tables() {
     let (_, last_section) = tour.split_once("## Files to read whole").expect("a reading list");
     let (reading_list, _) = last_section.split_once("\n---\n").expect("a footer");
 
-    for CallTableRow { file, .. } in read_call_tables("src/full/consensus/mod.rs").iter().flatten() {
+    for CallTableRow { file, .. } in read_call_tables("src/full/consensus/mod.rs").iter().flatten()
+    {
         let path = match file.strip_prefix("../") {
-            Some(path) if path.starts_with("raft/") => format!("src/{path}"),
+            Some(path) if path.starts_with("raft/") => format!("src/full/{path}"),
             // The store is the subject of an earlier page.
             Some(_) => continue,
             None => format!("src/full/consensus/{file}"),
@@ -137,8 +143,8 @@ fn read_call_tables(path: &str) -> Vec<Vec<CallTableRow>> {
     let mut tables = Vec::new();
     for after_header in read(path).split("//! function  ").skip(1) {
         let table = after_header.split("```").next().unwrap_or_default();
-        let is_relative_to_src = table.trim_start().starts_with("file in src/ ");
-        let directory = if is_relative_to_src { Path::new("src") } else { own_directory };
+        let is_relative_to_root = table.trim_start().starts_with("file in src/full/ ");
+        let directory = if is_relative_to_root { Path::new("src/full") } else { own_directory };
 
         let mut rows = Vec::new();
         for line in table.lines() {

@@ -29,7 +29,7 @@
 //! leader's *notice* that it has resigned is `PEER RESIGN`.
 //!
 //! ```text
-//! function                          file in src/               what it does
+//! function                          file in src/full/          what it does
 //! [the thread `main`, on the leader]
 //! run_server                        cli/server.rs              runs the `kvstore` server
 //!  wait_for_shutdown                node/shutdown.rs           returns once a stop is requested

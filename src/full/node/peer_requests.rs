@@ -18,7 +18,7 @@
 //! Above `handle_peer`, the path is [that of a client's request](crate#the-path-of-a-put).
 //!
 //! ```text
-//! function                        file in src/               what it does
+//! function                        file in src/full/          what it does
 //! handle_peer                     server/connection/peer.rs  verifies the checksum
 //!  execute_peer_request           server/connection/peer.rs  checks that A has proved the password
 //!   execute_link_request          server/connection/peer.rs  adds the connection's session

@@ -1,8 +1,8 @@
 //! The store: a concurrent map of versioned values, made of 1,024 `Mutex<HashMap>` shards.
 //!
 //! `shard.rs` has the `Mutex` and the `HashMap`. The store knows no commands: in eventual mode,
-//! `PUT` and `DELETE` are `Writer::write`, in `src/full/replication/writer.rs`. In both modes, a `GET`
-//! reads its key through `lock_for_read`, in `locked_key.rs`.
+//! `PUT` and `DELETE` are `Writer::write`, in `src/full/replication/writer.rs`. In both modes, a
+//! `GET` reads its key through `lock_for_read`, in `locked_key.rs`.
 //!
 //! One client sets `name` on node A while another deletes it on node B, and each node sends its
 //! write to the other. In the [first store](crate::book::first), the two nodes can then differ

@@ -1,4 +1,5 @@
-//! Counts the heap allocations of a write. Those of a `GET` are counted in `src/full/server/execute.rs`.
+//! Counts the heap allocations of a write. Those of a `GET` are counted in
+//! `src/full/server/execute.rs`.
 
 use kvstore::command::operation::Operation;
 use kvstore::config::Configuration;

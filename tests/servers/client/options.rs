@@ -1,6 +1,6 @@
 //! The options of `kvstore client`, the ways to name a server, and options that are set in the
-//! environment. The unit tests of `src/full/cli/server_name.rs` have the cases that need a host name or
-//! the default port.
+//! environment. The unit tests of `src/full/cli/server_name.rs` have the cases that need a host
+//! name or the default port.
 
 use std::process::Command;
 

@@ -1,8 +1,8 @@
 //! The line editor of `kvstore client`, in a real pseudo-terminal.
 //!
-//! The unit tests in `src/full/tools/shell/prompt/` cover what each key does. These tests cover what
-//! only a terminal can show: edited and pasted lines reach the server exactly as the user meant
-//! them, and the history file keeps commands but no passwords.
+//! The unit tests in `src/full/tools/shell/prompt/` cover what each key does. These tests cover
+//! what only a terminal can show: edited and pasted lines reach the server exactly as the user
+//! meant them, and the history file keeps commands but no passwords.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

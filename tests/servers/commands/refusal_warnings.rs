@@ -1,6 +1,6 @@
 //! A node warns once about each kind of request that it refuses for lack of `--raft`, because a
-//! client's library may hide the error. `src/full/replication/tests/refusals.rs` tests the same for a
-//! program that embeds the node.
+//! client's library may hide the error. `src/full/replication/tests/refusals.rs` tests the same for
+//! a program that embeds the node.
 
 use crate::common::{Node, Server, assert_like, http, in_threads, start_linked};
 

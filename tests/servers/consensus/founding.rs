@@ -1,7 +1,7 @@
 //! With `--bootstrap-expect`, every node keeps one command line for the cluster's whole life.
 //!
-//! `src/full/consensus/creation/founding/tests.rs` tries the orders of events. These tests check that
-//! real nodes make the surveys, and say what they are waiting for.
+//! `src/full/consensus/creation/founding/tests.rs` tries the orders of events. These tests check
+//! that real nodes make the surveys, and say what they are waiting for.
 
 use kvstore::config::{Configuration, Settings};
 use tempfile::TempDir;

@@ -240,7 +240,7 @@ impl Coverage {
     /// and 2 instructions:
     ///
     /// ```text
-    /// fl=/kvstore/src/base/locks.rs
+    /// fl=/kvstore/src/full/base/locks.rs
     /// fn=kvstore::base::locks::lock
     /// 30 4
     /// 31 2

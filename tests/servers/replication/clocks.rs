@@ -2,8 +2,8 @@
 //!
 //! Clocks decide when a value expires, and which of two writes wins. So a node does not simply
 //! trust its own. The nodes compare their clocks, and each uses the time on which a majority
-//! agrees, the *cluster time*. `src/full/base/clock.rs` has the rules, and `future_timestamps.rs` tests
-//! what happens when a wrong time has got into a record all the same.
+//! agrees, the *cluster time*. `src/full/base/clock.rs` has the rules, and `future_timestamps.rs`
+//! tests what happens when a wrong time has got into a record all the same.
 
 use std::ops::RangeInclusive;
 use std::time::UNIX_EPOCH;

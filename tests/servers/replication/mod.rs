@@ -30,8 +30,8 @@
 //! - Link-local addresses work, and a password in an address is never printed: `addresses.rs`.
 //!
 //! A node that the comments call A is the variable `a` in the code. With `fake_peer.rs` a test
-//! plays a node itself, and with `wrong_clock.rs` it sets a node's clock. `src/full/replication/mod.rs`
-//! explains the design.
+//! plays a node itself, and with `wrong_clock.rs` it sets a node's clock.
+//! `src/full/replication/mod.rs` explains the design.
 
 mod addresses;
 mod catching_up;

@@ -76,7 +76,8 @@ fn every_subcommand_needs_the_password() {
 #[test]
 fn every_peer_request_needs_the_password() {
     let server = Server::with_password("secret", &[]);
-    let subcommands = subcommands_in(&["src/full/peers/messages/requests.rs", "src/full/server/commands.rs"]);
+    let subcommands =
+        subcommands_in(&["src/full/peers/messages/requests.rs", "src/full/server/commands.rs"]);
     for known in ["MERGE", "VOTE", "FORGET"] {
         assert!(subcommands.contains(known), "the peer requests have moved: {subcommands:?}");
     }

@@ -77,7 +77,7 @@ fn a_node_that_is_not_ready_hides_no_control_and_leaves_no_advice_behind() {
 
     let messages = wait_for_text("no such key", || browser.text("#editor-message"));
     assert_has(&messages, "Could not store “missing”");
-    assert_lacks_message(messages, "src", FORGET_ADVICE);
+    assert_lacks_message(messages, "src/full", FORGET_ADVICE);
     browser.type_into("#value", "found");
     browser.press("#put", "Stored.");
 

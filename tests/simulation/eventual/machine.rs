@@ -170,7 +170,8 @@ impl Cluster {
         }
     }
 
-    /// Does the fsync with which a server ends its bootstrap (`src/full/replication/member_storage.rs`).
+    /// Does the fsync with which a server ends its bootstrap
+    /// (`src/full/replication/member_storage.rs`).
     pub fn fsync_first_copies(&mut self) {
         for index in self.indexes() {
             let Some(disk) = &mut self.nodes[index].machine.disk else { continue };

@@ -34,9 +34,10 @@
 //! | the thread that serves a client | [`clients`] |
 //!
 //! Writes and merges run the server's own code. But [`inbound`] repeats the dispatch of requests in
-//! `src/full/node/peer_requests.rs`, and must be kept in step with it. That dispatch, the wire format of
-//! requests and the real write-ahead log are not tested here, and neither are races between
-//! threads. `src/full/replication/tests/random_requests.rs` tests the dispatch and the log, on one node.
+//! `src/full/node/peer_requests.rs`, and must be kept in step with it. That dispatch, the wire
+//! format of requests and the real write-ahead log are not tested here, and neither are races
+//! between threads. `src/full/replication/tests/random_requests.rs` tests the dispatch and the log,
+//! on one node.
 //!
 //! # How a run is judged
 //!

@@ -2,8 +2,8 @@
 //!
 //! The logic of a link is a state machine without I/O, the [`Dialer`]. Its driver asks it for the
 //! next [`Step`], such as "connect to B" or "send these requests", and reports what came of it. The
-//! driver in `src/full/peers/link/worker.rs` does that with a blocking socket. This one does it with
-//! simulated messages, some of which it loses or duplicates.
+//! driver in `src/full/peers/link/worker.rs` does that with a blocking socket. This one does it
+//! with simulated messages, some of which it loses or duplicates.
 
 use std::io::{self, ErrorKind};
 

@@ -6,7 +6,7 @@
 //! in eventual mode. Raft mode has its own [`PeerHandler`], in `consensus/peer_handler.rs`.
 //!
 //! ```text
-//! function              file in src/                  what it does
+//! function              file in src/full/             what it does
 //! send_hello            peers/link/dialer.rs          at A: asks the worker to send the HELLO
 //!  hello_for_dial       peers/handshake/own_hello.rs  says who A is, and whom it wants
 //! handle                node/peer_requests.rs         at B: receives it

@@ -38,7 +38,8 @@ struct LinkWorker<P, Clock> {
 impl<P: LinkProtocol, Clock: Fn() -> u64> LinkWorker<P, Clock> {
     /// The thread's loop. In eventual mode, `wait` sleeps until the link's channel has a key,
     /// `next` drains the channel into a batch, and `send_requests` writes it to the socket.
-    /// The table in `src/full/replication/link/mod.rs` lists the calls from `next` to `drain_channel`.
+    /// The table in `src/full/replication/link/mod.rs` lists the calls from `next` to
+    /// `drain_channel`.
     fn run(mut self, threads: &ThreadGroup) {
         let peer = Arc::clone(&self.dialer.peer);
         let _interrupt = threads.on_cancel(move || peer.interrupt());

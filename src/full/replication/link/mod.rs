@@ -6,7 +6,7 @@
 //! why they are in [`crate::peers`].
 //!
 //! ```text
-//! function                 file in src/                      what it does
+//! function                 file in src/full/                 what it does
 //! run                      peers/link/worker.rs              the loop of the thread link-N
 //!  wait                    peers/link/worker.rs              idles while there is nothing to send
 //!   sleep                  peers/link/worker.rs              blocks until the channel has a key

@@ -26,7 +26,9 @@ use std::io;
     target_arch = "riscv32",
     all(target_arch = "x86_64", target_pointer_width = "32"),
 ))]
-compile_error!("this system's C constants or types differ from those in src/full/base/platform/unix/");
+compile_error!(
+    "this system's C constants or types differ from those in src/full/base/platform/unix/"
+);
 
 /// Whether constants have Linux's values. Otherwise they have those of macOS and the BSDs.
 const IS_LINUX: bool = cfg!(any(target_os = "linux", target_os = "android"));

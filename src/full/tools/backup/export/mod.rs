@@ -1,8 +1,8 @@
 //! `kvstore export`: a *logical backup* of a running node.
 //!
 //! `kvstore export > backup.resp` writes one `SET` command per key, in the format that
-//! `src/full/tools/backup/mod.rs` describes. To restore the backup, pipe it into `kvstore client` or
-//! `redis-cli --pipe`. The server may also be Redis or Valkey, or any node of their clusters.
+//! `src/full/tools/backup/mod.rs` describes. To restore the backup, pipe it into `kvstore client`
+//! or `redis-cli --pipe`. The server may also be Redis or Valkey, or any node of their clusters.
 //!
 //! # Guarantees
 //!
@@ -21,8 +21,8 @@
 //! In Raft mode, a node that has no leader refuses reads. `--stale` exports its local copy anyway,
 //! which is how to save the data after a majority of the nodes is lost for good.
 //!
-//! `src/full/tools/common/sources.rs` finds the servers to read, `completeness` checks whether a node
-//! has the cluster's data at all, and `output` writes the backup.
+//! `src/full/tools/common/sources.rs` finds the servers to read, `completeness` checks whether a
+//! node has the cluster's data at all, and `output` writes the backup.
 
 pub(in crate::tools) mod completeness;
 mod groups;

@@ -8,7 +8,8 @@
 //!
 //! ## What is left out
 //!
-//! The new connection may lead to another process. `src/full/tools/common/restarts.rs` notices that.
+//! The new connection may lead to another process. `src/full/tools/common/restarts.rs` notices
+//! that.
 
 use super::unexpected_reply_error;
 use crate::base::error::Result;
