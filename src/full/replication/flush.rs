@@ -4,6 +4,9 @@
 //! cut off from A, and a client runs `FLUSHALL` on A. B's keys would survive, and reach A later. So
 //! A refuses the flush, before it deletes anything, while B is silent or is still sending them.
 //!
+//! An export and `--delete-prefix` would miss the same keys. They run outside the node, so they
+//! read the same two answers about a returning member from `INFO`.
+//!
 //! # What is left out
 //!
 //! A member that has not synced is worth a short wait, but no refusal. It may be unable to dial
@@ -37,11 +40,7 @@ impl ReplicationManager {
                 "a flush would miss any keys at members that do not answer this node: {silent}. \
                  {advice}"
             )
-        } else if let Some(sender) = self.cluster.inbound().backlog_sender()
-            && self.awaits_returning_member()
-        {
-            // The second condition shows that the wait above has run out. Without that wait, a
-            // member that needs only a moment would fail the flush.
+        } else if let Some(sender) = self.sending_member() {
             format!("a flush would miss the keys that {sender} is still sending. Retry shortly")
         } else {
             return Ok(());
@@ -54,6 +53,17 @@ impl ReplicationManager {
         let links = self.cluster.links();
         let mut connected = links.values().filter_map(|link| link.peer.connected_id());
         connected.any(|id| !self.cluster.inbound().has_synced(id))
+    }
+
+    /// Returns the address of a member that is sending keys which this node has missed.
+    ///
+    /// This is a reason to fail, and so it holds only while [`Self::awaits_returning_member`] makes
+    /// the caller wait first. Otherwise, a member that needs only a moment would cause a failure.
+    pub(super) fn sending_member(&self) -> Option<String> {
+        if !self.awaits_returning_member() {
+            return None;
+        }
+        self.cluster.inbound().backlog_sender()
     }
 
     /// Returns whether a link is cut on purpose, here or by a peer's `PARTITION`.

@@ -189,6 +189,9 @@ impl Replicator for EventualReplicator {
         let stopped = nodes_with(&absent, &[Unseen::EarlierWrites]);
         let silent = nodes_with(&absent, &[Unseen::NewWrites, Unseen::AllData]);
 
+        // Ask this after that snapshot, or a member that has just reconnected could go unnoticed.
+        let awaits_returning_member = self.manager.awaits_returning_member();
+
         vec![
             info_only("queued_keys", queued_keys),
             info_only("lag_ms_max", lag_ms_max),
@@ -202,6 +205,9 @@ impl Replicator for EventualReplicator {
             // An export and `--delete-prefix` could miss keys unless these are empty and 0.
             info_only("silent_members", silent.join(",")),
             info_only("awaits_former_peers", u64::from(awaits_former_peers)),
+            info_only("sending_member", self.manager.sending_member().unwrap_or_default()),
+            // They also wait for this to be 0, but do not fail if it stays 1.
+            info_only("awaits_returning_member", u64::from(awaits_returning_member)),
             // An export needs this one to be empty too.
             info_only("stopped_members", stopped.join(",")),
         ]

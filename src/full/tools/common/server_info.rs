@@ -13,13 +13,15 @@ use crate::client::{Client, Response};
 use crate::command::parse_unsigned;
 
 /// The fields of `INFO` by which the tools detect that keys may be missing.
-const LOSS_FIELDS: [&str; 10] = [
+const LOSS_FIELDS: [&str; 12] = [
     "run_id",
     "evicted_keys",
     "master_link_status",
     "not_ready",
     "silent_members",
     "stopped_members",
+    "sending_member",
+    "awaits_returning_member",
     "awaits_former_peers",
     "raft_joining",
     "peers",
@@ -178,6 +180,8 @@ mod tests {
             "not_ready",
             "silent_members",
             "stopped_members",
+            "sending_member",
+            "awaits_returning_member",
             "awaits_former_peers",
             "raft_joining",
             "peers",

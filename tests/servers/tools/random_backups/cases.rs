@@ -44,6 +44,8 @@ pub enum ServerKind {
     Store,
     /// A real node that seems not to know `EXPORT`, like those up to 0.27. An export scans it.
     StoreWithoutExport,
+    /// A real node whose link to a member heals as the tool begins. Only that member has some keys.
+    StoreAfterPartition,
     Redis,
     /// A Redis with little free memory, from which an export reads a few values at a time.
     Cache,
@@ -86,7 +88,10 @@ impl ServerKind {
     }
 
     pub fn is_real(self) -> bool {
-        matches!(self, Self::Store | Self::StoreWithoutExport | Self::RealCluster)
+        matches!(
+            self,
+            Self::Store | Self::StoreWithoutExport | Self::StoreAfterPartition | Self::RealCluster
+        )
     }
 }
 

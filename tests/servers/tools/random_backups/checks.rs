@@ -10,7 +10,7 @@ use super::cases::{Case, Contents, DAY_MS, Key, PREFIX, ServerKind, Stored};
 use super::faults::{Fault, FaultPlan};
 use super::gateway::{Gateway, Observations, REFUSED_RETRIES, SeenRequest, Servers};
 use super::mock_redis::{MockRedis, find_initial_node};
-use super::real_servers::{RealCluster, RealStore};
+use super::real_servers::{PartitionedStore, RealCluster, RealStore};
 use crate::common::{Server, is_like, kvstore, replication_field, run, wait_until};
 use crate::tools::redis_cluster::{RedisMaster, form_cluster};
 
@@ -59,6 +59,7 @@ impl Harness {
             ServerKind::Store | ServerKind::StoreWithoutExport => {
                 Box::new(RealStore::new([self.nodes[0].port, self.nodes[1].port], contents))
             }
+            ServerKind::StoreAfterPartition => Box::new(PartitionedStore::new(contents)),
             ServerKind::RealCluster => {
                 Box::new(RealCluster::new(self.redis_cluster.as_ref().unwrap(), contents))
             }

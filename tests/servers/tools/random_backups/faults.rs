@@ -126,6 +126,7 @@ fn list_faults(tool: Tool, server: ServerKind) -> Vec<(Fault, Timing)> {
         ServerKind::RedisCluster => vec![ProxySwitch],
         ServerKind::BalancedCluster => vec![Rebalance],
         ServerKind::RealCluster => vec![Disconnect, Crash],
+        ServerKind::StoreAfterPartition => Vec::new(),
     };
     let refused_commands: &[&str] = match server {
         ServerKind::Store if tool == Tool::Export => &["EXPORT"],

@@ -24,8 +24,9 @@
 //!
 //! A run has one kind of fault, which begins before the tool's final checks. Only some kinds strike
 //! again during the retry. The backup itself is not damaged: see `restores.rs` and
-//! `damaged_backups.rs` for that. This store runs as a single node in memory: `exports.rs` and
-//! `failovers.rs` have its clusters and disks, and `export_instants.rs` its concurrent writers.
+//! `damaged_backups.rs` for that. This store runs in memory, as a single node or as two whose link
+//! has just healed. `exports.rs` and `failovers.rs` have its other clusters and its disks, and
+//! `export_instants.rs` its concurrent writers.
 
 mod backup_file;
 mod cases;
@@ -66,6 +67,20 @@ fn a_restore_succeeds_only_with_every_key() {
 #[test]
 fn deleting_a_prefix_succeeds_only_if_no_key_remains() {
     check_quick_seeds(Tool::DeletePrefix);
+}
+
+/// These runs have no fault, because how often a tool asks during its wait is up to chance.
+#[test]
+fn the_tools_wait_for_the_keys_of_a_member_that_has_just_returned() {
+    let harness = Harness::start();
+    let kind = ServerKind::StoreAfterPartition;
+
+    for (seed, shape) in (seed_or(0)..).zip([Shape::Uneven, Shape::OnlyDatabaseZero]) {
+        let case = Case::new(seed, shape, kind, kind);
+        for tool in [Tool::Export, Tool::DeletePrefix] {
+            Job::prepare(&harness, tool, &case).run_and_check(None);
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! The real servers behind the gateway: a node of this store, or a Redis Cluster.
+//! The real servers behind the gateway: nodes of this store, or a Redis Cluster.
 
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kvstore::client::Response;
 use kvstore::internals::protocol::encode_request;
@@ -10,7 +11,8 @@ use kvstore::internals::protocol::encode_request;
 use super::cases::{Contents, PAGE_KEYS, Stored, make_partial_copy};
 use super::faults::Fault;
 use super::gateway::{Request, Servers, Session, ok_reply, parse_number};
-use crate::common::split_byte_args;
+use crate::common::delayed_nodes::start_behind_proxies;
+use crate::common::{FAULT_INJECTION, Node, replication_field, split_byte_args, wait_until};
 use crate::tools::redis_cluster::{RedisMaster, wait_until_formed};
 
 /// A connection to a real server. Unlike the library's client, it never retries or reconnects.
@@ -89,6 +91,60 @@ impl Servers for RealStore {
     fn read_contents(&mut self) -> Contents {
         read_contents(self.current_port)
     }
+}
+
+/// Two members of a cluster, which were cut off from each other and have half of the keys each.
+/// The link heals at the tool's first request, which goes to the first member.
+pub struct PartitionedStore {
+    nodes: [Node; 2],
+    is_healed: bool,
+}
+
+impl PartitionedStore {
+    /// On this link, the second member's keys arrive later than a tool that does not wait for them.
+    const ROUND_TRIP_TIME: Duration = Duration::from_millis(40);
+
+    pub fn new(contents: &Contents) -> PartitionedStore {
+        let mut nodes = [(); 2].map(|()| Node::memory().with(&[FAULT_INJECTION]));
+        start_behind_proxies(&mut nodes, Self::ROUND_TRIP_TIME);
+        wait_until_synced(&nodes[0]);
+
+        let first_half = make_partial_copy(contents);
+        let mut second_half = contents.clone();
+        second_half.retain(|key, _| !first_half.contains_key(key));
+
+        nodes[0].set_partitioned(true);
+        store_all(nodes[0].port, &first_half);
+        store_all(nodes[1].port, &second_half);
+        PartitionedStore { nodes, is_healed: false }
+    }
+}
+
+impl Servers for PartitionedStore {
+    fn execute(&mut self, session: &mut Session, request: &Request) -> Response {
+        if !self.is_healed {
+            self.nodes[0].set_partitioned(false);
+            self.is_healed = true;
+        }
+        forward(session, request, self.nodes[0].port)
+    }
+
+    fn begin_fault(&mut self, _fault: Fault, _victim: usize) {}
+
+    fn end_fault(&mut self, _fault: Fault, _victim: usize) {}
+
+    fn read_contents(&mut self) -> Contents {
+        wait_until_synced(&self.nodes[0]);
+        read_contents(self.nodes[0].port)
+    }
+}
+
+/// Waits until `node` has all keys of its only member.
+fn wait_until_synced(node: &Node) {
+    wait_until("the member has synced", || {
+        replication_field(node, "silent_members").is_empty()
+            && replication_field(node, "awaits_returning_member") == "0"
+    });
 }
 
 /// Masters that announce the gateway's ports as their own.
@@ -186,9 +242,15 @@ fn forward(session: &mut Session, request: &Request, port: u16) -> Response {
     session.upstream.as_mut().unwrap().request(request.clone())
 }
 
-/// Replaces the data of a server. A master of a cluster keeps only the keys in its own slots.
+/// Replaces the data of a server.
 fn fill(port: u16, contents: &Contents) {
-    let mut requests = vec![parse_request("FLUSHALL")];
+    assert_eq!(Upstream::connect(port).request(parse_request("FLUSHALL")), ok_reply());
+    store_all(port, contents);
+}
+
+/// Adds keys to a server. A master of a cluster keeps only the keys in its own slots.
+fn store_all(port: u16, contents: &Contents) {
+    let mut requests = Vec::new();
     let mut selected = 0;
     for ((database, name), stored) in contents {
         if *database != selected {

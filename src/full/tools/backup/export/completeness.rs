@@ -10,6 +10,10 @@
 //! also needs the node to have seen a member with a directory stop.
 //! `tests/servers/tools/node_states.rs` has the verdict for each state of a node.
 //!
+//! A member that has just reconnected needs a moment to send the keys that it accepted meanwhile.
+//! The checks wait for it, as a flush does. After the wait, it counts as a gap only if its keys are
+//! still arriving. A member that cannot dial back would otherwise fail every export.
+//!
 //! A node that has synced can fall behind again. In eventual mode, a node whose disk is full or has
 //! failed still serves reads, but stores none of the values that its peers accept. It cannot tell
 //! whether there are any, so its export counts as incomplete, and so does a `--delete-prefix`.
@@ -17,7 +21,8 @@
 //! ## What is left out
 //!
 //! A server that does not report one of these facts, such as Redis, is trusted. And a node takes
-//! some seconds to notice that a link has been cut.
+//! some seconds to notice that a link has been cut. The keys of a member that has reconnected, but
+//! sends none of them within the wait, are missed.
 
 use std::time::Duration;
 
@@ -40,7 +45,7 @@ pub(super) fn find_export_gaps(client: &mut Client) -> Result<Vec<String>> {
     let find_missing = |section: &str| {
         find_missing_data(section).or_else(|| find_absent_members(section, "stopped_members"))
     };
-    let section = poll_replication_info(client, |section| find_missing(section).is_none())?;
+    let section = wait_for_all_data(client, find_missing)?;
 
     let mut gaps = Vec::new();
     if let Some(missing) = find_missing(&section) {
@@ -55,6 +60,18 @@ pub(super) fn find_export_gaps(client: &mut Client) -> Result<Vec<String>> {
     Ok(gaps)
 }
 
+/// Waits until `find_missing` finds nothing and every returning member has synced, or until the
+/// time is up. Returns the last `INFO replication`.
+fn wait_for_all_data(
+    client: &mut Client,
+    find_missing: impl Fn(&str) -> Option<String>,
+) -> Result<String> {
+    poll_replication_info(client, |section| {
+        let awaits_member = info_field(section, "awaits_returning_member") == Some("1");
+        find_missing(section).is_none() && !awaits_member
+    })
+}
+
 /// Returns what the node may lack, given its `INFO replication`.
 fn find_missing_data(section: &str) -> Option<String> {
     if let Some(reason) = not_synced_reason(section) {
@@ -64,6 +81,12 @@ fn find_missing_data(section: &str) -> Option<String> {
     // An in-memory node without `--peer` is ready at once, before a former peer has dialed it.
     if info_field(section, "awaits_former_peers") == Some("1") {
         return Some(describe_missing_data("this node has only just started"));
+    }
+
+    if let Some(sender) = info_field(section, "sending_member")
+        && !sender.is_empty()
+    {
+        return Some(format!("the keys that {sender} is still sending. Retry shortly"));
     }
 
     find_absent_members(section, "silent_members")
@@ -101,7 +124,7 @@ fn describe_missing_data(reason: &str) -> String {
 /// The check for `--delete-prefix`: the node must be ready to serve all of the cluster's data, and
 /// must be able to store its peers' writes. Returns what is missing, or `None` if nothing is.
 pub(crate) fn find_sync_gap(client: &mut Client) -> Result<Option<String>> {
-    let section = poll_replication_info(client, |section| find_missing_data(section).is_none())?;
+    let section = wait_for_all_data(client, find_missing_data)?;
 
     if let Some(missing) = find_missing_data(&section) {
         return Ok(Some(missing));
