@@ -5,12 +5,15 @@
 //!
 //! Suppose that a running cluster must change its password from `old` to `new`. If each node knew
 //! only one password, the first node to be restarted could no longer talk to the others. So a file
-//! may hold two passwords, one per line. A node accepts both, and dials its peers with the first.
-//! That allows a rotation in three rolling restarts:
+//! may hold a second password, on a line that begins with `also:`. A node accepts both, and dials
+//! its peers with the first. That allows a rotation in three rolling restarts:
 //!
-//! 1. List `old`, then `new`. Every node now accepts both, and still dials with `old`.
-//! 2. List `new`, then `old`. Every node now dials with `new`.
+//! 1. List `old`, then `also: new`. Every node now accepts both, and still dials with `old`.
+//! 2. List `new`, then `also: old`. Every node now dials with `new`.
 //! 3. Switch the clients to `new`, and then list only `new`.
+//!
+//! Without that mark, a heading such as `#prod-db` above the password would be a valid password
+//! too, and one that is easy to guess. No rule can tell a heading from a password by its looks.
 //!
 //! # Trailing whitespace
 //!
@@ -30,6 +33,9 @@ use crate::base::quoting::quote_for_shell;
 
 /// What a message shows in place of text that may contain a password.
 pub const REDACTED: &str = "***";
+
+/// What stands before the second password of a file.
+const SECOND_MARK: &[u8] = b"also:";
 
 // Byte order marks, which some editors put at the start of a text file.
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -105,8 +111,9 @@ impl Passwords {
 
     /// Reads the passwords from `file`, or from `KVSTORE_PASSWORD` if no file is given.
     ///
-    /// Returns [`Error::Usage`] if the file is unreadable, is UTF-16, has a comment, or does not
-    /// hold one or two passwords, or if the variable holds only whitespace.
+    /// Returns [`Error::Usage`] if the file is unreadable, is UTF-16, has a comment, or holds
+    /// anything but a password and at most a second one after `also:`, or if the variable holds
+    /// only whitespace.
     pub fn read(file: Option<&Path>) -> Result<Passwords> {
         match file {
             Some(file) => Passwords::from_file(file),
@@ -114,8 +121,8 @@ impl Passwords {
         }
     }
 
-    /// Logs a warning if `file`, from which these passwords were read, has two different lines.
-    /// One line may be meant as a comment, or be left over from a rotation.
+    /// Logs a warning if `file`, from which these passwords were read, has two different ones.
+    /// The second may be left over from a rotation.
     pub(crate) fn warn_if_two(&self, file: &Path) {
         let Some(second) = &self.second else { return };
 
@@ -123,9 +130,9 @@ impl Passwords {
         let is_same_password = self.first.as_deref() == Some(second.trim_ascii_end());
         if !is_same_password {
             warn!(
-                "the password file {} has two lines, and each is a valid password, even if it \
-                 begins with #. To get to one line without splitting a cluster, follow 'Changing \
-                 the password' in src/book/manual/security.md",
+                "the password file {} has a second password after 'also:', and both are valid. To \
+                 get to one without splitting a cluster, follow 'Changing the password' in \
+                 src/book/manual/security.md",
                 quote_for_shell(file.display())
             );
         }
@@ -174,17 +181,8 @@ impl Passwords {
         // As a password, a comment is easy to guess. But skipping it could drop a real password.
         if lines.iter().any(|line| is_comment(line)) {
             return Err(Error::Usage(format!(
-                "the password file {name} has a line that begins with '# ', but every line of that \
-                 file is a password; remove the comment"
-            )));
-        }
-
-        // A single `#secret` can only be the password. Beside another line, it is a heading.
-        if lines.len() == 2 && lines.iter().any(|line| is_heading(line)) {
-            return Err(Error::Usage(format!(
-                "the password file {name} has a line of only # and letters, but every line of that \
-                 file is a password; remove the comment. If running nodes use that line, see \
-                 'Changing the password' in src/book/manual/security.md"
+                "the password file {name} has a line that begins with '# ', but that file holds \
+                 only passwords; remove the comment"
             )));
         }
 
@@ -194,19 +192,23 @@ impl Passwords {
                  once, so with --nodes or --demo, use a regular file or KVSTORE_PASSWORD"
             ))),
             [] => Err(Error::Usage(format!("the password file {name} is empty"))),
-            [line] => {
+            [line] if !line.starts_with(SECOND_MARK) => {
                 let untrimmed = line.trim_suffix(b"\r");
                 let trimmed = line.trim_ascii_end();
                 let second = (untrimmed != trimmed).then(|| untrimmed.to_vec());
                 Ok(Passwords { first: Some(trimmed.to_vec()), second })
             }
-            [first, second] => Ok(Passwords {
-                first: Some(first.trim_ascii_end().to_vec()),
-                second: Some(second.trim_ascii_end().to_vec()),
-            }),
+            [first, second]
+                if !first.starts_with(SECOND_MARK)
+                    && let Some(second) = parse_second_password(second) =>
+            {
+                let first = first.trim_ascii_end();
+                Ok(Passwords { first: Some(first.to_vec()), second: Some(second.to_vec()) })
+            }
             _ => Err(Error::Usage(format!(
-                "the password file {name} has more than two lines; it must hold one password, or \
-                 two while the password is being rotated"
+                "the password file {name} must have only the password, without a heading or a \
+                 mark. A second line may hold another one after the mark 'also:'. See 'Changing \
+                 the password' in src/book/manual/security.md"
             ))),
         }
     }
@@ -217,10 +219,10 @@ fn is_comment(line: &[u8]) -> bool {
     line.trim_ascii_start().split(u8::is_ascii_whitespace).next() == Some(b"#")
 }
 
-/// Returns whether `line` is `#` and only letters, such as `#production`.
-fn is_heading(line: &[u8]) -> bool {
-    let line = String::from_utf8_lossy(line.trim_ascii());
-    line.strip_prefix('#').is_some_and(|word| word.chars().all(char::is_alphabetic))
+/// Returns the password in a line such as `also: secret`, or `None` if it is any other line.
+fn parse_second_password(line: &[u8]) -> Option<&[u8]> {
+    let password = line.strip_prefix(SECOND_MARK)?.trim_ascii();
+    (!password.is_empty() && !is_comment(password)).then_some(password)
 }
 
 /// Logs a warning if users other than its owner and group have access to a password file.
@@ -257,8 +259,8 @@ mod tests {
             ("secret\n", "secret", None),
             ("#secret # too\n", "#secret # too", None),
             ("#secret\n\n", "#secret", None),
-            ("#x7Qp\n#a-b", "#x7Qp", Some("#a-b")),
-            ("old\r\nnew", "old", Some("new")),
+            ("#x7Qp\nalso:#a-b", "#x7Qp", Some("#a-b")),
+            ("old\r\n\r\nalso: new \r\n", "old", Some("new")),
             ("\u{feff}secret", "secret", None),
             (" a b\n \n", " a b", None),
             ("a \r\n", "a", Some("a ")),
@@ -276,21 +278,44 @@ mod tests {
         }
     }
 
+    /// Whatever the other line looks like, it must not become a password.
     #[test]
-    fn a_heading_beside_a_password_is_rejected_without_being_repeated() {
-        for content in ["#live\nsecret", "secret\n\n #Live \n", "\u{feff}#livé\r\nsecret\r\n"] {
-            let reason = read_file(content).unwrap_err();
+    fn a_second_line_without_the_mark_is_rejected_and_no_line_is_repeated() {
+        let headings = ["#prod-db", "#live", "password:", "[kvstore]", "-- db", "; livé", "x7Qp"];
+        for heading in headings {
+            for content in [format!("{heading}\nhunter2"), format!("hunter2\r\n\r\n{heading}\r\n")]
+            {
+                let reason = read_file(&content).unwrap_err();
 
-            let (_path, problem) = reason.split_once(" has ").unwrap();
-            assert!(problem.starts_with("a line of only # and letters"), "{content:?}: {reason}");
-            assert!(!problem.to_lowercase().contains("#liv"), "{content:?}: {reason}");
+                let (_path, problem) = reason.split_once(" must ").expect(&content);
+                assert!(problem.contains("'also:'"), "{reason}");
+                assert!(!problem.contains(heading) && !problem.contains("hunter2"), "{reason}");
+            }
         }
     }
 
     #[test]
-    fn an_empty_overlong_or_missing_file_is_rejected() {
+    fn the_mark_is_rejected_anywhere_but_before_the_second_of_two_passwords() {
+        for content in [
+            "also: a",
+            "also: a\nb",
+            "also: a\nalso: b",
+            "a\nalso:",
+            "a\nalso: # the next one",
+            "a\nAlso: b",
+            "a\nalso: b\nalso: c",
+            "#live\na\nalso: b",
+        ] {
+            assert!(
+                read_file(content).is_err_and(|reason| reason.contains("'also:'")),
+                "{content:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_empty_or_missing_file_is_rejected() {
         assert!(read_file("\n").is_err_and(|reason| reason.ends_with("is empty")));
-        assert!(read_file("a\nb\nc\n").is_err_and(|reason| reason.contains("more than two lines")));
         assert!(Passwords::read(Some(Path::new("/nonexistent"))).is_err());
     }
 }

@@ -44,7 +44,8 @@ pub struct ServerOptions {
     pub fsync: Option<FsyncPolicy>,
 
     /// File with the password that clients and peers must send. While the password is being
-    /// rotated, it may hold a second one on another line. Alternatively, set KVSTORE_PASSWORD
+    /// rotated, a second line may hold another one after "also:". Alternatively, set
+    /// KVSTORE_PASSWORD
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 

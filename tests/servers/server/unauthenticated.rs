@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use super::authentication::{NOAUTH, WRONGPASS, connect_and_authenticate};
 use crate::common::{
     MIB, RawConnection, Server, WAIT_TIMEOUT, assert_has, assert_lacks_message, assert_like,
-    encode_pipeline, have_open_files, http, kvstore, listen, never_reply, require, resident_bytes,
-    run, serve_in_process, signal, temp_file_with, wait_until, write_with_mode,
+    encode_pipeline, free_port, have_open_files, http, kvstore, listen, never_reply, require,
+    resident_bytes, run, serve_in_process, signal, temp_file_with, wait_until, write_with_mode,
 };
 use crate::replication::fake_peer::{FakePeer, accept_meet, send_reply};
 
@@ -43,7 +43,7 @@ fn a_node_refuses_to_start_only_if_no_client_could_send_a_password() {
     let longest = "p".repeat(Limits::default().unauthenticated_bytes_max - "AUTH ".len());
     let too_long = format!("{longest}p");
 
-    for content in [too_long.clone(), format!("{too_long}\n{too_long}q")] {
+    for content in [too_long.clone(), format!("{too_long}\nalso: {too_long}q")] {
         let file = temp_file_with(&content);
         let output = run(kvstore("server 0 --check --password-file").arg(file.path()), "");
         output.expect(2, "", "…the password is too long for AUTH…");
@@ -51,8 +51,8 @@ fn a_node_refuses_to_start_only_if_no_client_could_send_a_password() {
 
     for (content, usable) in [
         (longest.clone(), longest.as_str()),
-        (format!("{too_long}\nsecret"), "secret"),
-        (format!("secret\n{too_long}"), "secret"),
+        (format!("{too_long}\nalso: secret"), "secret"),
+        (format!("secret\nalso: {too_long}"), "secret"),
     ] {
         let file = temp_file_with(&content);
         let server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
@@ -72,8 +72,8 @@ fn two_passwords_are_valid_during_a_rotation() {
     let directory = TempDir::new().unwrap();
     let old_first = directory.path().join("old_first");
     let new_first = directory.path().join("new_first");
-    write_with_mode(&old_first, "old\nnew\n", 0o644);
-    write_with_mode(&new_first, "new\nold\n", 0o600);
+    write_with_mode(&old_first, "old\nalso: new\n", 0o644);
+    write_with_mode(&new_first, "new\nalso: old\n", 0o600);
 
     let first = Server::start(&["--password-file", old_first.to_str().unwrap()]);
     let second = Server::start(&[
@@ -95,6 +95,19 @@ fn two_passwords_are_valid_during_a_rotation() {
     // Only the file with mode 0644 causes a warning.
     first.wait_for_log("others can read the password file");
     assert_lacks_message(second.log(), "src/full/base", "others can read");
+}
+
+/// A server would accept the heading as a password, and a client would send it.
+#[test]
+fn every_program_refuses_a_password_file_with_a_heading() {
+    let file = temp_file_with("#prod-db\nhunter2\n");
+    let port = free_port();
+
+    for program in ["server", "server --check", "client", "export", "bench"] {
+        let mut command = kvstore(format!("{program} {port} --password-file"));
+
+        run(command.arg(file.path()), "").expect(2, "…", "…after the mark 'also:'…");
+    }
 }
 
 /// A password is also accepted without its trailing whitespace, which would leave an empty one.

@@ -31,13 +31,13 @@ fn only_a_time_that_is_too_short_for_a_healthy_cluster_gets_a_warning() {
 }
 
 #[test]
-fn only_a_password_file_with_two_different_lines_gets_a_warning() {
+fn only_a_password_file_with_two_different_passwords_gets_a_warning() {
     let cases = [
-        ("#a comment\nsecret\n", 1),
-        ("\u{feff}secret\r\nsecret2\r\n", 1),
+        ("#x7Qp\nalso:secret\n", 1),
+        ("\u{feff}secret\r\nalso: secret2\r\n", 1),
         ("secret\n\n", 0),
         ("secret \r\n", 0),
-        ("\u{feff}secret \r\nsecret", 0),
+        ("\u{feff}secret \r\nalso: secret", 0),
     ];
 
     for (contents, expected) in cases {
@@ -50,6 +50,6 @@ fn only_a_password_file_with_two_different_lines_gets_a_warning() {
         let count = count_in_startup_log(&server, "'Changing the password'");
         assert_eq!(count, expected, "{contents:?}");
         let log = server.log();
-        assert!(!log.contains("secret") && !log.contains("comment"), "{log}");
+        assert!(!log.contains("secret") && !log.contains("x7Qp"), "{log}");
     }
 }
