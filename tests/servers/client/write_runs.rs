@@ -1,6 +1,6 @@
-//! A long run of piped writes is sent in batches: as `MSET`s if it only stores values, and else as
-//! transactions. It takes few round trips, and has the same results as its lines would have one by
-//! one. `SEED` selects other random scripts.
+//! A long run of piped writes is sent in batches: as `MSET`s if it only stores values, and else, at
+//! this store, as transactions. It takes few round trips, and has the same results as its lines
+//! would have one by one. `SEED` selects other random scripts.
 
 use std::io::{BufReader, Write};
 use std::process::Stdio;
@@ -134,16 +134,53 @@ fn a_transaction_ends_before_a_line_that_may_fail_on_its_own() {
     compare_with_single_lines(server.port, scripts.into());
 }
 
-/// Redis knows `MSET` but no `PUT`. Before version 6.2, it rejects `EXAT` only inside `EXEC`.
+/// Redis knows `MSET` but no `PUT`.
 #[test]
-fn the_first_write_of_each_kind_is_sent_on_its_own() {
-    for (line, name) in [("PUT k v", "PUT"), ("SET k v EXAT 1", "SET"), ("UNLINK k", "UNLINK")] {
+fn the_first_write_with_each_command_is_sent_on_its_own() {
+    for (line, name) in [("PUT k v", "PUT"), ("UNLINK k", "UNLINK")] {
         let mock = Mock::start(SINGLE_LINES, "+OK\r\n");
 
         run_file(mock.port, &format!("{}{line}\n", "SET k v\n".repeat(30))).success();
 
         assert_eq!(mock.commands()[SINGLE_LINES..], ["MSET", name]);
     }
+}
+
+/// A proxy may send a whole transaction to one shard, and report success.
+#[test]
+fn another_server_gets_msets_but_no_transaction_however_it_replies_to_info() {
+    let script = [lines("SET KEY v EX 9", SINGLE_LINES), lines("SET KEY v", 5), "DEL k1\n".into()];
+    let script = script.concat() + &lines("SET KEY v EX 9", 3) + &lines("DEL KEY", 3);
+
+    for reply in ["$19\r\nredis_version:7.0.0\r\n", "-ERR unknown command\r\n", "+OK\r\n"] {
+        let mock = Mock::start(SINGLE_LINES + 2, reply);
+
+        run_file(mock.port, &script).expect(0, &"Response: OK\n".repeat(32), "");
+
+        let expected = ["MSET", "DEL", "INFO", "SET", "SET", "SET", "DEL", "DEL", "DEL"];
+        assert_eq!(mock.commands()[SINGLE_LINES..], expected, "{reply}");
+    }
+}
+
+/// This Redis queues every write after a `MULTI`, and never executes them.
+#[test]
+fn every_line_is_stored_in_a_redis_without_exec() {
+    require!(have_redis());
+    let redis = Redis::start(&["--rename-command", "EXEC", ""]);
+
+    run_file(redis.port, &lines("SET KEY v EX 1000", 200)).success();
+
+    RawConnection::connect(redis.port).check("DBSIZE -> :200");
+}
+
+/// The question must not cost a round trip for each batch or each run.
+#[test]
+fn a_script_asks_only_once_which_server_it_has() {
+    let mock = Mock::start(SINGLE_LINES, "-ERR unknown command\r\n");
+
+    run_file(mock.port, &format!("{}PING\n", lines("DEL KEY", 30)).repeat(3)).success();
+
+    assert_eq!(mock.commands().iter().filter(|name| *name == "INFO").count(), 1);
 }
 
 /// A transaction costs the server more.
@@ -221,11 +258,11 @@ fn the_lines_of_a_refused_batch_are_sent_singly_and_not_offered_again() {
     }
 }
 
-/// An ACL may forbid `MULTI`, and a proxy may hang up at it. Without it, the server would execute
-/// each request of the batch at once.
+/// A proxy in front of a node may refuse `MULTI`, or hang up at it. Without it, the server would
+/// execute each request of the batch at once.
 #[test]
 fn a_transaction_that_fails_before_its_exec_is_sent_as_single_lines() {
-    const MULTI: usize = SINGLE_LINES;
+    const MULTI: usize = SINGLE_LINES + 1;
 
     for (index, reply, stderr) in [
         (MULTI, "-NOPERM no permissions\r\n", ""),
@@ -273,7 +310,7 @@ fn commands_up_to_commit(name: &str) -> Vec<&str> {
     if name == "PUT" {
         commands.push("MSET");
     } else {
-        commands.push("MULTI");
+        commands.extend(["INFO", "MULTI"]);
         commands.extend([name; 80]);
         commands.push("EXEC");
     }
@@ -405,7 +442,8 @@ struct Mock {
 }
 
 impl Mock {
-    /// The request with this `index`, counting from 0, gets `reply`. All others get `OK`.
+    /// The request with this `index`, counting from 0, gets `reply`. Otherwise, `INFO` says that
+    /// this is kvstore, and any other request gets `OK`.
     fn start(index: usize, reply: &str) -> Mock {
         let commands = Arc::new(Mutex::new(Vec::new()));
         let received = Arc::clone(&commands);
@@ -415,8 +453,13 @@ impl Mock {
             let mut stream = BufReader::new(stream);
             while let Ok(Response::Array(request)) = Response::read(&mut stream) {
                 let mut received = received.lock().unwrap();
-                let reply = if received.len() == index { &special_reply } else { "+OK\r\n" };
-                received.push(request[0].to_string());
+                let name = request[0].to_string();
+                let reply = match name.as_str() {
+                    _ if received.len() == index => &special_reply,
+                    "INFO" => "$17\r\nkvstore_version:1\r\n",
+                    _ => "+OK\r\n",
+                };
+                received.push(name);
 
                 if reply == HANG_UP {
                     return;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::server_info::{info_field, reply_text};
+use super::server_info::{info_field, is_kvstore, reply_text};
 use crate::base::error::Result;
 use crate::client::commands::unexpected_reply_error;
 use crate::client::{Client, Response};
@@ -21,8 +21,7 @@ pub(crate) fn is_sharded(server_info: &str) -> bool {
         info_field(server_info, "redis_mode").or_else(|| info_field(server_info, "server_mode"));
 
     // With `--redis-cluster`, this store reports the same mode, but each node still has all keys.
-    let is_kvstore = info_field(server_info, "kvstore_version").is_some();
-    mode == Some("cluster") && !is_kvstore
+    mode == Some("cluster") && !is_kvstore(server_info)
 }
 
 /// Asks a node for the addresses of the masters that serve slots. If the node is one of them, it is

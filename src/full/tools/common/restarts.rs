@@ -31,7 +31,9 @@
 //! A failover after the last check goes unnoticed.
 
 use super::demotions::{ReplicationState, TakeoverSign};
-use super::server_info::{EvictionCounter, info, info_field, info_number, parse_info, reply_text};
+use super::server_info::{
+    EvictionCounter, info, info_field, info_number, is_kvstore, parse_info, reply_text,
+};
 use crate::base::error::{Error, Result};
 use crate::client::commands::unexpected_reply_error;
 use crate::client::recording::ConnectionUse;
@@ -67,7 +69,7 @@ impl ServerProcess {
         let run_id = info_field(server_info, "run_id").map(str::to_string);
 
         let mut node_id = None;
-        if info_field(server_info, "kvstore_version").is_some() {
+        if is_kvstore(server_info) {
             node_id = info_field(server_info, "node_id").map(str::to_string);
         }
         ServerProcess { run_id, node_id }

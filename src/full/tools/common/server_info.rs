@@ -82,6 +82,11 @@ fn info_values<'a>(text: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
+/// Returns whether the text of an `INFO` reply with the section `server` comes from this store.
+pub(in crate::tools) fn is_kvstore(text: &str) -> bool {
+    info_field(text, "kvstore_version").is_some()
+}
+
 /// Like [`info_field`], and fails if the field is present but is not a number.
 pub(crate) fn info_number(text: &str, name: &str) -> Result<Option<u64>> {
     let Some(value) = info_field(text, name) else { return Ok(None) };

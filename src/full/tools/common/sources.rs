@@ -16,7 +16,9 @@ use crate::base::key_slot::SLOTS;
 use crate::client::Client;
 use crate::tools::common::redis_cluster::{ClusterMaster, describe_self, is_sharded, list_masters};
 use crate::tools::common::restarts::find_scan_gap;
-use crate::tools::common::server_info::{default_info, info, info_field, rules_out_eviction};
+use crate::tools::common::server_info::{
+    default_info, info, info_field, is_kvstore, rules_out_eviction,
+};
 
 /// A server whose keys are to be scanned.
 pub(in crate::tools) struct KeySource {
@@ -104,7 +106,7 @@ impl KeySource {
     fn new(mut client: Client, server_info: &str) -> KeySource {
         client.record_connections(server_info);
 
-        let is_kvstore = info_field(server_info, "kvstore_version").is_some();
+        let is_kvstore = is_kvstore(server_info);
         let may_evict = !rules_out_eviction(server_info);
         KeySource { client, is_kvstore, may_evict, master: None }
     }

@@ -54,6 +54,7 @@ use crate::client::session::OwnedRequest;
 use crate::command::redact_command;
 use crate::tools::backup::BackupFault;
 use crate::tools::backup::restore::{Restore, is_plain_set};
+use crate::tools::common::server_info::{info, is_kvstore};
 use crate::tools::stdio::print;
 
 /// The most characters of a command's name that a report repeats. A line that is no command can
@@ -217,12 +218,23 @@ struct ResumePoint {
     database: u32,
 }
 
+/// What has become of the lines of a batch.
+#[derive(PartialEq, Eq)]
+enum BatchOutcome {
+    /// They have taken effect, or may have, and that has been reported.
+    Reported,
+    /// The batch has had no effect, so they remain to be sent one by one.
+    SendSingly,
+}
+
 /// A script in progress.
 struct Script<'a> {
     client: &'a mut Client,
     guard: ScriptGuard,
     restore: Restore,
     write_run: WriteRun,
+    /// Whether the server is this store. `None` until a batch depends on that.
+    is_kvstore: Option<bool>,
     /// The line of the input on which the current item began.
     line_number: u64,
     /// Where the current command began, or the transaction, batch or backup that it belongs to.
@@ -243,6 +255,7 @@ impl<'a> Script<'a> {
             guard: ScriptGuard::default(),
             restore: Restore::default(),
             write_run: WriteRun::default(),
+            is_kvstore: None,
             line_number: 0,
             resume_point: ResumePoint::default(),
             first_failure: None,
@@ -281,7 +294,7 @@ impl<'a> Script<'a> {
             }
 
             if let Some(batch) = self.next_batch(&reader)
-                && self.execute_batch(&batch)? != LineOutcome::Skipped
+                && self.execute_batch(&batch)? == BatchOutcome::Reported
             {
                 batched_line = batch.last_line;
             }
@@ -387,15 +400,20 @@ impl<'a> Script<'a> {
         if is_in_transaction || self.guard.has_failed() || self.is_output_closed {
             return None;
         }
-        self.write_run.next_batch(reader)
+
+        // Ask only once, because a proxy that does not know `INFO` may hang up at each attempt.
+        self.write_run.next_batch(reader, || {
+            *self.is_kvstore.get_or_insert_with(|| {
+                info(self.client, "server").is_ok_and(|text| is_kvstore(&text))
+            })
+        })
     }
 
-    /// Sends `batch`, and prints a reply for each of its lines. Returns `Skipped` if it has had no
-    /// effect, so that its lines remain to be executed.
-    fn execute_batch(&mut self, batch: &Batch) -> Result<LineOutcome> {
+    /// Sends `batch`, and prints a reply for each of its lines, unless the server refuses it.
+    fn execute_batch(&mut self, batch: &Batch) -> Result<BatchOutcome> {
         let result = batch.send(self.client);
         if matches!(result, Err(Error::Refused(_) | Error::Unreachable(_) | Error::Usage(_))) {
-            return Ok(LineOutcome::Skipped);
+            return Ok(BatchOutcome::SendSingly);
         }
         if let Some(notice) = self.client.take_notice() {
             print_stderr(&notice);
@@ -415,7 +433,7 @@ impl<'a> Script<'a> {
                  taken effect. Resume at line {line_number} in database {database}"
             ));
         }
-        Ok(outcome)
+        Ok(BatchOutcome::Reported)
     }
 
     /// Executes a RESP request that is not part of a backup.

@@ -9,14 +9,18 @@
 //! Most long scripts have only *plain* lines, which store a value without an expiry. A batch of
 //! those is sent as an `MSET`, which is just as atomic, and costs the server less.
 //!
+//! Any server gets those `MSET`s, but only this store gets a transaction. Another server may be a
+//! proxy that sends a whole transaction to the shard of its first key, where no read finds the
+//! other keys. Or it may queue the writes and lack `EXEC`. Every reply would look like success.
+//!
 //! # Invariants
 //!
 //! - A batch has only *simple writes*, which set or delete keys whatever those hold, and have valid
 //!   arguments. Another command could fail inside `EXEC`, which would still execute the later ones.
 //! - A run begins with [`SINGLE_LINES`] ordinary requests. So a short script sends just what it
 //!   says, and a batch goes only to a server that has been accepting writes.
-//! - The first write of each kind is sent on its own. Redis knows `MSET`, but must still refuse a
-//!   `PUT`, and an old Redis would reject `EXAT` only inside `EXEC`.
+//! - The first write with each command is sent on its own. Redis knows `MSET`, but must still
+//!   refuse a `PUT`.
 //! - A batch has only lines that have already arrived, because the program that writes them may be
 //!   waiting for a reply.
 //!
@@ -61,8 +65,8 @@ const SAFE_KEY_BYTES_MAX: usize = KEY_BYTES_MAX / 2;
 #[derive(Default)]
 pub(super) struct WriteRun {
     single_count: usize,
-    /// The [kinds](kind_of) of the lines that were sent on their own.
-    kinds: BTreeSet<Vec<u8>>,
+    /// The commands of the lines that were sent on their own.
+    commands: BTreeSet<Vec<u8>>,
     /// The last line that was examined for a batch. No line is offered to the server twice.
     examined_line: u64,
 }
@@ -70,17 +74,21 @@ pub(super) struct WriteRun {
 impl WriteRun {
     /// Continues or ends the run with an `item` that is executed on its own.
     pub(super) fn record(&mut self, item: &InputItem) {
-        if let Some(request) = parse_simple_write(item) {
+        if let Some(mut request) = parse_simple_write(item) {
             self.single_count += 1;
-            self.kinds.insert(kind_of(&request).to_vec());
+            self.commands.insert(request.swap_remove(0));
         } else if !asks_for_nothing(item) {
             *self = WriteRun::default();
         }
     }
 
     /// Returns a batch of the lines that continue the run. They stay in the `input`, in case the
-    /// server refuses the batch.
-    pub(super) fn next_batch(&mut self, input: &InputReader<StdinBuffer>) -> Option<Batch> {
+    /// server refuses the batch. `is_kvstore` is called only if the batch would be a transaction.
+    pub(super) fn next_batch(
+        &mut self,
+        input: &InputReader<StdinBuffer>,
+        mut is_kvstore: impl FnMut() -> bool,
+    ) -> Option<Batch> {
         let line_number = input.line_number();
         if self.single_count < SINGLE_LINES || line_number < self.examined_line {
             return None;
@@ -99,14 +107,18 @@ impl WriteRun {
             }
 
             let Some(request) = parse_simple_write(&item) else { break };
-            let kind = kind_of(&request);
-            let is_plain = matches!(kind, b"PUT" | b"SET");
-            let ends_mset = is_mset && !is_plain && lines.len() >= MSET_LINES_MIN;
-            if ends_mset || !self.kinds.contains(kind) {
+            if !self.commands.contains(&request[0]) {
                 break;
             }
 
-            is_mset &= is_plain;
+            // This line would turn the batch into a transaction.
+            if is_mset && !is_plain(&request) {
+                if lines.len() >= MSET_LINES_MIN || !is_kvstore() {
+                    break;
+                }
+                is_mset = false;
+            }
+
             requests.push(request);
             lines.push(self.examined_line);
         }
@@ -147,12 +159,9 @@ fn asks_for_nothing(item: &InputItem) -> bool {
     matches!(item, InputItem::Line(line) if is_blank_or_comment(line))
 }
 
-/// Returns the option of a simple write, such as `EX`, or its command if it has no option.
-fn kind_of(request: &OwnedRequest) -> &[u8] {
-    match request.as_slice() {
-        [name, _key, _value, option, _time] if name == b"SET" => option,
-        _ => &request[0],
-    }
+/// Returns whether a simple write stores a value without an expiry.
+fn is_plain(request: &OwnedRequest) -> bool {
+    matches!(request.as_slice(), [name, _key, _value] if name == b"PUT" || name == b"SET")
 }
 
 /// Returns the request, with its command in upper case, if `item` is a line with a simple write.
