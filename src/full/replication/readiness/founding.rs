@@ -24,7 +24,8 @@
 //!
 //! Nobody has named these nodes, so there is nobody to wait for:
 //!
-//! - A node without seeds waits [`INBOUND_WAIT_MS`], in case a former peer dials it.
+//! - A node without seeds waits [`INBOUND_WAIT_MS`], in case a former peer dials it. So does a node
+//!   that was still waiting when it stopped, because it does not remember its strangers.
 //! - The seeds of `run_server.sh` are guesses. A closed port counts as an answer, and an open port
 //!   that stays silent is given up after [`GUESS_WAIT_MS`].
 //! - A name may not list all of its nodes yet, so it is searched for at least [`GUESS_WAIT_MS`].
@@ -39,8 +40,8 @@ use crate::replication::presence::{Peer, Presence};
 /// How long an empty node waits at an address where there need not be any node.
 const GUESS_WAIT_MS: u64 = 10_000;
 
-/// How long an empty node that knows no other node waits to be dialed. Members redial a lost node
-/// at least once a second, so this covers more than one attempt.
+/// How long an empty node waits to be dialed by a node that it does not know. Members redial a lost
+/// node at least once a second, so this covers more than one attempt.
 const INBOUND_WAIT_MS: u64 = 2_500;
 
 impl Assessment<'_> {
@@ -67,7 +68,12 @@ impl Assessment<'_> {
 
     /// Returns what this node tells its peers.
     pub(super) fn standing_of_search(&self) -> Standing {
-        if self.knows_of_data() || !self.awaited().is_empty() {
+        // A stranger for which this node waited before its restart needs a moment to dial again.
+        // An empty member answers sooner, and the two would found a cluster without the data.
+        let may_await_stranger =
+            self.readiness.has_resumed_bootstrap && self.roster.uptime_ms < INBOUND_WAIT_MS;
+
+        if self.knows_of_data() || !self.awaited().is_empty() || may_await_stranger {
             return Standing::Searching;
         }
         Standing::FoundNoData

@@ -69,7 +69,7 @@ impl TestNode {
     }
 
     /// Completes a handshake on the link to the address in `reply`.
-    fn complete_handshake(&self, reply: &Hello) {
+    pub(super) fn complete_handshake(&self, reply: &Hello) {
         let link = self.link_at(&reply.address);
         self.receive_hello_reply(&link, reply).expect("a member");
         link.peer.set_connected(reply);

@@ -14,7 +14,7 @@ use crate::base::test_logger::on_warning;
 use crate::base::types::NodeId;
 use crate::config::{Configuration, FsyncPolicy, Group, MEMBERS_MAX};
 use crate::peers::handshake::accept_hello;
-use crate::peers::messages::hello::{Hello, HelloRecipient};
+use crate::peers::messages::hello::{Hello, HelloRecipient, Standing};
 
 const GRACE_TICKS: usize = 3;
 
@@ -189,6 +189,32 @@ fn restarts_with_an_empty_directory_do_not_end_the_wait() {
         node = restart(&node);
         for command in ["GET visits", "INCR visits"] {
             node.serve_client(command).expect_err(command);
+        }
+    }
+}
+
+/// After a restart, the empty member answers before the stranger dials again. Either node would
+/// found a cluster if this one said that it had found no data.
+#[test]
+fn a_restart_beside_an_empty_member_does_not_end_the_wait_but_the_strangers_silence_does() {
+    for is_durable in [false, true] {
+        for standing in [Standing::Searching, Standing::FoundNoData] {
+            let member = Hello { is_durable, standing, ..hello_from(4) };
+            let mut node = DurableNode::new(FsyncPolicy::Always);
+            node.replication.receive_hello(&misdirected_hello_from(3));
+            node.replication.receive_hello(&member);
+
+            for _ in 0..2 {
+                node = restart(&node);
+                node.replication.complete_handshake(&member);
+                node.replication.tick_after(2_000);
+
+                assert_eq!(node.replication.manager.readiness.standing(), Standing::Searching);
+                node.serve_client("GET visits").expect_err("the stranger may still dial");
+            }
+
+            node.replication.tick_after(1_000);
+            node.serve_client("GET visits").expect("the stranger is gone");
         }
     }
 }
