@@ -7,6 +7,7 @@ use super::output::ExportOutput;
 use super::unexpected_reply_error;
 use crate::base::error::Result;
 use crate::base::key_prefix::split_stored_key;
+use crate::base::numbers::saturating_i64;
 use crate::client::{Client, Response, check_reply};
 use crate::command::UNKNOWN_COMMAND;
 use crate::node::Record;
@@ -51,7 +52,7 @@ pub(super) fn write_pages(
                 output.write_select(database.into())?;
                 selected = Some(database);
             }
-            output.write_key(key, value, expiry_ms.map(|expiry_ms| expiry_ms as i64))?;
+            output.write_key(key, value, expiry_ms.map(saturating_i64))?;
         }
         output.report_progress()?;
     }
