@@ -44,8 +44,9 @@
 //!   (continues it in a new file) before it copies the store. Together, these make every record end
 //!   up in the snapshot or in the new log ([`compaction::snapshot`]).
 //! - No file with data is removed before its replacement is on disk under its final name.
-//! - A finished snapshot is never written to, and the contents of a file that has a second hard
-//!   link never change ([`disk::files`]).
+//! - A finished snapshot is never written to. Nor do the contents of a file change that got a
+//!   second hard link while the node was stopped ([`disk::files`]). A link that is made while the
+//!   node runs may share a file that is already open for writing.
 //! - A power loss never prevents a restart, and corrupt bytes are never served as data.
 //!   [`recovery::replay`] tells the two cases apart.
 //! - A failed fsync is never retried. The node stops acknowledging writes until it has written the

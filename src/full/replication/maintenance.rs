@@ -48,7 +48,7 @@ impl ReplicationManager {
     pub fn run_maintenance(self: &Arc<Self>) {
         // Retry a save that failed, for example on a full disk. The first failure was reported. A
         // node that restarted without its members would drop tombstones that they still need.
-        let _ = self.storage.save();
+        let _ = self.saver.save();
 
         let senders = self.cluster.inbound().incarnations();
         for link in self.cluster.links().values() {

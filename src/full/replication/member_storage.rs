@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 
 use super::cluster::Cluster;
 use super::readiness::Readiness;
-use super::readiness::refused_polls::RefusedPolls;
+use super::refused_polls::RefusedPolls;
 use super::tombstones::TombstoneCollector;
 use crate::base::error::{Error, Result};
 use crate::base::locks::lock;
@@ -56,7 +56,8 @@ pub struct SavedMembership {
     /// The highest stable watermark that this node has reported. Other nodes may have dropped
     /// tombstones up to it ([`super::tombstones::stability`]).
     pub stable_watermark: Timestamp,
-    /// Whether the node started empty and has not finished its bootstrap.
+    /// Whether the node started empty and has not finished its bootstrap. A node without members
+    /// has no line for this flag, so it relies on [`Readiness::is_unsynced`] in `seeds`.
     pub needs_bootstrap: bool,
     /// What became of the `--peer` addresses, and the cluster id.
     pub seeds: SeedsFile,
@@ -80,7 +81,7 @@ pub type SaveFunction = dyn Fn(&mut SavedMembership, &SavedMembership) -> Result
 /// Collects the state that must survive a restart from the other parts, and saves it.
 pub(super) struct MembershipSaver {
     /// `None` on an in-memory node.
-    membership: Option<MembershipStorage>,
+    storage: Option<MembershipStorage>,
     /// The `--peer` addresses.
     seed_addresses: Vec<String>,
     cluster: Arc<Cluster>,
@@ -91,14 +92,14 @@ pub(super) struct MembershipSaver {
 
 impl MembershipSaver {
     pub(super) fn new(
-        membership: Option<MembershipStorage>,
+        storage: Option<MembershipStorage>,
         seed_addresses: Vec<String>,
         cluster: Arc<Cluster>,
         tombstones: Arc<TombstoneCollector>,
         readiness: Arc<Readiness>,
     ) -> Self {
         MembershipSaver {
-            membership,
+            storage,
             seed_addresses,
             cluster,
             tombstones,
@@ -109,12 +110,12 @@ impl MembershipSaver {
 
     /// Returns whether this node has a data directory.
     pub(super) fn is_durable(&self) -> bool {
-        self.membership.is_some()
+        self.storage.is_some()
     }
 
     /// Saves whatever has changed since the last call. A full disk makes the log read-only.
     pub(super) fn save(&self) -> Result<()> {
-        let Some(storage) = &self.membership else { return Ok(()) };
+        let Some(storage) = &self.storage else { return Ok(()) };
 
         // Lock order: `last_saved`, then members. Members is unlocked again before the slow save.
         let mut last_saved = lock(&storage.last_saved);
@@ -126,7 +127,7 @@ impl MembershipSaver {
             needs_bootstrap: self.readiness.needs_bootstrap(),
             seeds: SeedsFile {
                 forgotten: forgotten_seeds,
-                is_unsynced: self.readiness.must_wait_after_restart(&members),
+                is_unsynced: self.readiness.is_unsynced(&members),
                 cluster_id: self.readiness.cluster_id(&mut members),
             },
         };

@@ -79,7 +79,7 @@
 //! | [`TombstoneCollector`] | the decision when a tombstone may be dropped | [`tombstones`] |
 //! | [`Writer`] | the five steps of a client's write | [`writer`] |
 //! | [`Readiness`] | the decision whether this node may serve a request | [`readiness`] |
-//! | [`MembershipSaver`] | what a restart must remember about the cluster | [`member_storage`] |
+//! | [`MembershipSaver`] | what a restart must remember about the cluster | [`member_storage`], with [`refused_polls`] |
 //!
 //! [`ReplicationManager`] holds the parts together, and each kind of thread reaches them through
 //! it:
@@ -110,6 +110,7 @@ mod peer_handler;
 mod presence;
 pub mod readiness;
 pub mod receive;
+mod refused_polls;
 pub(crate) mod replicator;
 mod report;
 mod session;
@@ -173,7 +174,7 @@ pub struct ReplicationManager {
     pub writer: Writer,
     /// Decides whether this node may serve a request.
     pub readiness: Arc<Readiness>,
-    storage: MembershipSaver,
+    saver: MembershipSaver,
 
     /// Statistics for `INFO` and `/metrics`.
     pub counters: Counters,
@@ -217,7 +218,7 @@ impl ReplicationManager {
         let facts = InitialFacts {
             standing: if needs_bootstrap { Standing::Searching } else { Standing::Complete },
             has_named_seeds: !options.seeds.is_empty() && seed_source != SeedSource::Script,
-            has_resumed_bootstrap: saved.seeds.is_unsynced,
+            was_unsynced: saved.seeds.is_unsynced,
         };
         let readiness = Arc::new(Readiness::new(
             facts,
@@ -226,7 +227,7 @@ impl ReplicationManager {
             cluster.clone(),
             skew_guard.clone(),
         ));
-        let storage = MembershipSaver::new(
+        let saver = MembershipSaver::new(
             storage,
             options.seeds.clone(),
             cluster.clone(),
@@ -244,7 +245,7 @@ impl ReplicationManager {
             tombstones,
             writer,
             readiness,
-            storage,
+            saver,
             counters: Counters::default(),
         })
     }
@@ -305,7 +306,7 @@ impl ReplicationManager {
         self.guess_again();
 
         // A cluster id may have become due since the last save. A failure was reported earlier.
-        let _ = self.storage.save();
+        let _ = self.saver.save();
         Drain::new(&self.cluster, &**self, self.seed_source).wait(timeout)
     }
 
@@ -353,7 +354,7 @@ impl ReplicationManager {
         // Every peer redials at once, and learns of the ban from the reply to its HELLO.
         self.cluster.inbound().close(|_| true);
 
-        self.storage.save().map_err(|error| {
+        self.saver.save().map_err(|error| {
             Error::outcome_unknown(format!(
                 "the member is removed, but a restart may bring it back: {error}"
             ))
@@ -367,7 +368,7 @@ impl ReplicationManager {
         let workers = self.cluster.update_links(|| self.tombstones.start_keeping());
 
         self.readiness.update();
-        if let Err(error) = self.storage.save() {
+        if let Err(error) = self.saver.save() {
             warn!("cannot save the member list: {error}");
         }
 

@@ -129,7 +129,7 @@ impl PeerHandler for ReplicationManager {
                 self.readiness.on_stranger();
 
                 // A crash must not end the wait for data. The next tick retries a failed save.
-                let _ = self.storage.save();
+                let _ = self.saver.save();
             }
             return Ok(());
         }
@@ -172,7 +172,7 @@ impl ReplicationManager {
 
         // The node must stay fenced even if it restarts while all its peers are offline. The log
         // line comes after the save, because the operator may stop the node on reading it.
-        let saved = self.storage.save();
+        let saved = self.saver.save();
         if is_newly_removed {
             warn!("{REMOVED}");
         }

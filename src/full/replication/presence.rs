@@ -74,7 +74,8 @@ impl<'a> Roster<'a> {
 pub(super) struct Peer<'a> {
     pub(super) link_id: LinkId,
     pub(super) entry: &'a ListEntry,
-    /// `None` for a moment, because a link is created just after its entry.
+    /// `None` until the link is created, just after its entry. If its worker cannot be started, it
+    /// is `None` again until the maintenance thread succeeds ([`Cluster::discard_link`]).
     pub(super) link: Option<&'a LinkHandle>,
     roster: &'a Roster<'a>,
 }

@@ -152,7 +152,7 @@ impl ReplicationManager {
         let report = self.tombstones.report_to_peer(peer_has_tombstones);
 
         // The stable watermark must be on disk before the peer can act on it.
-        self.storage.save_for_poll()?;
+        self.saver.save_for_poll()?;
 
         Ok(StableReply {
             view_id: report.view_id,
@@ -174,7 +174,7 @@ impl ReplicationManager {
         drop(members);
 
         // This node may be stopping too, and must not wait for the member after its restart.
-        if let Err(error) = self.storage.save() {
+        if let Err(error) = self.saver.save() {
             warn!("cannot save the member list: {error}");
         }
     }
@@ -185,7 +185,7 @@ impl ReplicationManager {
         // The horizon needed this node's agreement. If the directory has no record of that, it was
         // copied earlier, and may hold values whose tombstones are gone.
         let agreed = self.tombstones.reported_watermark();
-        if self.storage.is_durable() && peer_horizon > agreed {
+        if self.saver.is_durable() && peer_horizon > agreed {
             self.readiness.mark_stale_copy();
             self.cluster.inbound().close(|_| true);
             return Err(stale_copy_error());

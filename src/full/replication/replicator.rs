@@ -219,7 +219,7 @@ impl Replicator for EventualReplicator {
             .manager
             .readiness
             .refusal_reason()
-            .or_else(|| self.manager.storage.refusal_reason())
+            .or_else(|| self.manager.saver.refusal_reason())
             .or_else(|| majority_refused_reason(peers))
             .map(Reason::other)
             .or_else(|| self.manager.unreachable_reason())

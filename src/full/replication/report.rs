@@ -77,7 +77,7 @@ impl ReplicationManager {
     /// bring data. Having members does not rule that out: two seeds that restart empty together
     /// find each other, and found a cluster, before a third node has dialed either of them again.
     pub(super) fn awaits_former_peers(&self) -> bool {
-        let may_have_lost_data = !self.storage.is_durable() || !self.readiness.has_copy();
+        let may_have_lost_data = !self.saver.is_durable() || !self.readiness.has_copy();
         may_have_lost_data && self.readiness.is_discovering()
     }
 
@@ -132,7 +132,7 @@ impl ReplicationManager {
         }
 
         let total = peers.len();
-        if self.storage.is_durable() {
+        if self.saver.is_durable() {
             info!("0 of {total} peers known; run PEERS to see the state of each link");
         } else {
             warn!(

@@ -20,8 +20,9 @@
 //!
 //! An operator stops a node, backs up its directory with `cp -al`, and starts the node again. Each
 //! file now has two names, and a write through either would change both directories. So
-//! [`DiskFiles`] never changes a *shared* file, one with more than one hard link. It first replaces
-//! the file with an empty one, or with a copy if the contents are still needed.
+//! [`DiskFiles`] never begins to change a *shared* file, one with more than one hard link. It first
+//! replaces the file with an empty one, or with a copy if the contents are still needed. It does
+//! not notice a link to a file that it already has open.
 //!
 //! Recovery does write the end of the newest log once more, even if that log is shared. Those are
 //! the bytes that the file already has, so the copy gets only a new modification time.

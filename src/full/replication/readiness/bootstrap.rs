@@ -249,11 +249,15 @@ impl Readiness {
         members.cluster_id
     }
 
-    /// Returns whether the data directory must say that the bootstrap has not ended. Otherwise, a
-    /// client's write and a restart would make this node pass for one that has its cluster's data.
-    pub(crate) fn must_wait_after_restart(&self, members: &MemberList) -> bool {
+    /// Returns whether this node is waiting for data that a named seed or a stranger may have. The
+    /// data directory saves this flag, and the next run reads it back as `was_unsynced`. Otherwise,
+    /// a client's write and a restart would make this node pass for one that has that data.
+    ///
+    /// [`Self::needs_bootstrap`] is wider. It also holds for a new node that has no sign of data
+    /// elsewhere, and that must serve at once after a restart.
+    pub(crate) fn is_unsynced(&self, members: &MemberList) -> bool {
         let has_reason_to_wait =
-            self.has_named_seeds || self.has_resumed_bootstrap || members.has_active_stranger();
+            self.has_named_seeds || self.was_unsynced || members.has_active_stranger();
         self.needs_bootstrap() && has_reason_to_wait
     }
 

@@ -54,7 +54,7 @@ impl Assessment<'_> {
     /// a wrong answer. A guess does not.
     pub(super) fn expects_data(&self) -> bool {
         // The stranger for which this node waited before its restart may not have dialed again yet.
-        if self.readiness.has_resumed_bootstrap {
+        if self.readiness.was_unsynced {
             return true;
         }
 
@@ -71,7 +71,7 @@ impl Assessment<'_> {
         // A stranger for which this node waited before its restart needs a moment to dial again.
         // An empty member answers sooner, and the two would found a cluster without the data.
         let may_await_stranger =
-            self.readiness.has_resumed_bootstrap && self.roster.uptime_ms < INBOUND_WAIT_MS;
+            self.readiness.was_unsynced && self.roster.uptime_ms < INBOUND_WAIT_MS;
 
         if self.knows_of_data() || !self.awaited().is_empty() || may_await_stranger {
             return Standing::Searching;

@@ -15,9 +15,8 @@
 //! | [`founding`] | whether nodes without data may conclude that their cluster is new |
 //! | [`read_gate`] | which commands must wait meanwhile |
 //! | [`write_gate`] | whether this node must refuse or delay writes |
-//! | [`refused_polls`] | whether an unwritable directory makes `/readyz` fail |
 //!
-//! All but the last decide from one [`Assessment`], which holds the locks `members` and `state`
+//! They decide from one [`Assessment`], which holds the locks `members` and `state`
 //! ([lock order](crate::node#lock-order)). Every request passes a gate, so [`Readiness::update`]
 //! caches the verdict in one atomic. Outside the three cases, a gate lets a request pass without
 //! taking a lock.
@@ -26,7 +25,6 @@ pub mod bootstrap;
 pub(super) mod founding;
 mod initial_syncs;
 pub(super) mod read_gate;
-pub(super) mod refused_polls;
 pub mod write_gate;
 
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -54,8 +52,8 @@ pub struct Readiness {
     state: Mutex<State>,
     /// Whether the user has named the seeds, with `--peer` or `--nodes`.
     has_named_seeds: bool,
-    /// Whether the previous run ended while it waited for a named seed or for a stranger.
-    has_resumed_bootstrap: bool,
+    /// What [`Self::is_unsynced`] was when the previous run ended.
+    was_unsynced: bool,
     /// How long a peer may take to dial a node that has just started, and a batch may wait.
     timeout: Duration,
     own_run_id: RunId,
@@ -69,7 +67,7 @@ pub struct Readiness {
 pub(super) struct InitialFacts {
     pub(super) standing: Standing,
     pub(super) has_named_seeds: bool,
-    pub(super) has_resumed_bootstrap: bool,
+    pub(super) was_unsynced: bool,
 }
 
 /// What this node knows about itself. The [`Roster`] has what it knows about the others.
@@ -105,13 +103,13 @@ impl Readiness {
         cluster: Arc<Cluster>,
         skew_guard: SkewGuard,
     ) -> Self {
-        let InitialFacts { standing, has_named_seeds, has_resumed_bootstrap } = facts;
+        let InitialFacts { standing, has_named_seeds, was_unsynced } = facts;
         let has_copy = skew_guard.clock().latest() > 0;
         Readiness {
             verdict: AtomicU8::new(0),
             state: Mutex::new(State { standing, has_copy, ..State::default() }),
             has_named_seeds,
-            has_resumed_bootstrap,
+            was_unsynced,
             timeout,
             own_run_id: cluster.own_run_id(),
             store,

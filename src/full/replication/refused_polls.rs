@@ -26,7 +26,7 @@ const GRACE_MS: u64 = 3_000;
 
 /// The polls that this node has refused since it last saved its state.
 #[derive(Default)]
-pub(crate) struct RefusedPolls {
+pub(super) struct RefusedPolls {
     first: Mutex<Option<RefusedPoll>>,
 }
 
@@ -37,7 +37,7 @@ struct RefusedPoll {
 
 impl RefusedPolls {
     /// Notes that the save before a reply has failed with `cause`. Returns the error for the peer.
-    pub(crate) fn refuse(&self, cause: &io::Error, uptime_ms: u64) -> Error {
+    pub(super) fn refuse(&self, cause: &io::Error, uptime_ms: u64) -> Error {
         let cause = describe_with_advice(cause);
         let reason = format!("cannot save the cluster's state in the data directory: {cause}");
 
@@ -50,12 +50,12 @@ impl RefusedPolls {
     }
 
     /// Notes that a save has succeeded.
-    pub(crate) fn clear(&self) {
+    pub(super) fn clear(&self) {
         *lock(&self.first) = None;
     }
 
     /// Returns the message for `/readyz` once the refusals have outlasted the grace period.
-    pub(crate) fn reason_not_ready(&self, uptime_ms: u64) -> Option<String> {
+    pub(super) fn reason_not_ready(&self, uptime_ms: u64) -> Option<String> {
         let first = lock(&self.first);
         let first = first.as_ref()?;
         (uptime_ms >= first.uptime_ms + GRACE_MS).then(|| first.reason.clone())
