@@ -43,7 +43,7 @@ const ARBITRARY_ARGS: &str = "a a a b b 0 7777 7777 -1 x * a* MATCH COUNT TYPE s
 /// The commands that are not sent with [`ARBITRARY_ARGS`].
 const LEFT_OUT: [&str; 6] = [
     // Redis does not have them, or gives them another meaning.
-    "PUT DELETE DELIFEQ MGETPXAT PEERS PEER PARTITION HEAL READONLY READWRITE",
+    "PUT DELETE DELIFEQ MGETPXAT EXPORT PEERS PEER PARTITION HEAL READONLY READWRITE",
     // They close the connection, or wait.
     "QUIT SHUTDOWN WAIT",
     // Values could expire between the two replies.
