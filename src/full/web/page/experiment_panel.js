@@ -3,6 +3,10 @@
 // An experiment has a button if the cluster has the mode, the size and the fault injection that it needs.
 // Only a node's status reveals fault injection, so there is no button until every node has replied once.
 // If a node or the leader goes missing later, the button is disabled. Removing it could move the whole page.
+//
+// A heal lets one side's writes replace the other's. So an experiment that ends heals only its *own cuts*:
+// those that were made while a step asked for them, with its button or with the scissors. Any other cut is
+// the user's, and stays unless the user agrees.
 
 /** How long a step waits for its outcome before it suggests what may have gone wrong. */
 const OUTCOME_TIMEOUT_MS = 8000;
@@ -26,10 +30,9 @@ function canStartExperiment() {
   return !lacksLeader && !nodes.some(isUnreachable);
 }
 
-/** Opens an experiment at its first step. */
+/** Opens an experiment at its first step, which asks the user to heal any link that is still cut. */
 function openExperiment(experiment) {
-  // The steps assume that no link is cut at the start.
-  healAllLinks();
+  healOwnCuts();
 
   const leader = findLeader();
   activeExperiment = createExperimentState(experiment, leader, leader?.status.raft_term);
@@ -51,6 +54,8 @@ function createExperimentState(experiment, leader, term) {
     stepIndex: 0,
     // The version of each value that the steps have stored.
     versions: new Map(),
+    // The keys of the edges whose cut is the experiment's, or will be if it is made now.
+    ownCuts: new Set(),
     // Whether the current step's requests are in flight.
     isRunning: false,
     // Whether the last run of the current step has ended without an error.
@@ -73,7 +78,7 @@ function saveExperiment() {
     return;
   }
 
-  const { experiment, leader, term, versions } = activeExperiment;
+  const { experiment, leader, term, versions, ownCuts } = activeExperiment;
   const { key, stepIndex, hasSucceeded, hasSeenOutcome } = activeExperiment;
   sessionStorage.setItem(SAVED_EXPERIMENT_NAME, JSON.stringify({
     id: experiment.id,
@@ -81,19 +86,25 @@ function saveExperiment() {
     leaderId: leader && idOf(leader),
     term,
     versions: [...versions],
+    ownCuts: [...ownCuts],
     progress: { key, stepIndex, hasSucceeded, hasSeenOutcome },
   }));
 }
 
 /** Goes on with a saved experiment, unless its steps would refer to other nodes now. */
-function resumeExperiment({ id, nodeIds, leaderId, term, versions, progress }) {
+function resumeExperiment({ id, nodeIds, leaderId, term, versions, ownCuts, progress }) {
   if (nodes.map(idOf).join() !== nodeIds) {
     return;
   }
 
   const experiment = [CONFLICT_EXPERIMENT, FAILOVER_EXPERIMENT].find(candidate => candidate.id === id);
-  const state = createExperimentState(experiment, findNode(leaderId), term);
-  activeExperiment = { ...state, ...progress, versions: new Map(versions), waitingSince: performance.now() };
+  activeExperiment = {
+    ...createExperimentState(experiment, findNode(leaderId), term),
+    ...progress,
+    versions: new Map(versions),
+    ownCuts: new Set(ownCuts),
+    waitingSince: performance.now(),
+  };
   byId("experiment").hidden = false;
   scheduleRender();
 }
@@ -104,15 +115,41 @@ function switchToExperiment(experiment) {
     return;
   }
 
-  const hasUsersCut = activeExperiment === null && isAnyLinkCut();
+  const usersCuts = listEdges().filter(edge => isEdgeCut(edge) && !isOwnCut(edge));
   const risk = isRaftMode() ? "" : " Where the copies of a key differ, only the last write will survive.";
-  if (!hasUsersCut || confirm(`The experiment begins by healing all cut links.${risk} Go on?`)) {
+  if (usersCuts.length === 0 || confirm(`The experiment begins by healing all cut links.${risk} Go on?`)) {
+    healEdges(usersCuts);
     openExperiment(experiment);
   }
 }
 
+function isOwnCut(edge) {
+  return activeExperiment?.ownCuts.has(edge.key) ?? false;
+}
+
+/** This includes links that look whole, because the polls do not show a cut that is still on its way. */
+function healOwnCuts() {
+  healEdges(listEdges().filter(edge => isOwnCut(edge) && isEdgeChangeable(edge)));
+}
+
+/** Decides who owns the next cut of each link that is whole. A link that is cut keeps its owner. */
+function updateOwnCuts(step) {
+  const nodeToCutOff = awaitsOutcome(step) ? step.cutOffNode : undefined;
+
+  for (const edge of listEdges()) {
+    if (isEdgeCut(edge) || edge.link.state === "unknown") {
+      continue;
+    }
+    if (edge.from === nodeToCutOff || edge.to === nodeToCutOff) {
+      activeExperiment.ownCuts.add(edge.key);
+    } else {
+      activeExperiment.ownCuts.delete(edge.key);
+    }
+  }
+}
+
 function closeExperiment() {
-  healAllLinks();
+  healOwnCuts();
   byId("experiment").hidden = true;
 
   // Return the focus to the button that opened the experiment.
@@ -200,6 +237,7 @@ function renderExperimentStep() {
   const canRun = !isRunning && obstacle === "";
 
   watchForOutcome(step, canRun);
+  updateOwnCuts(step);
   const isComplete = !isRunning && activeExperiment.hasSeenOutcome;
 
   setText(byId("experiment-progress"), `${experiment.name}, step ${stepIndex + 1} of ${steps.length}`);

@@ -8,6 +8,7 @@
 // - `button` is the label of a button that calls `run`, which returns a promise of a message. Its argument is
 //   the `activeExperiment` at the click.
 // - `isActionDone` tests whether the user has done the button's work by hand, with the scissors.
+// - `cutOffNode` is the node whose links the step asks the user to cut, if they are not cut already.
 // - `usesEditor` says that `run` writes a key, and shows it in the editor. A write by hand does not complete
 //   such a step, so its text names the button.
 // - `isComplete` tests whether the polls show the expected outcome. Only the last step may omit it.
@@ -38,6 +39,7 @@ function faultStep(experiment, target, title) {
     text: experiment.question(nameOf(target)),
     button: experiment.button(nameOf(target)),
     run: () => setLinks(linksOf(target), "cut"),
+    cutOffNode: target,
     // A follower that has not noticed the cut would forward a write, which might arrive after the heal.
     isComplete: () => isIsolated(target) && target.status.raft_role !== "follower",
   };
@@ -189,6 +191,7 @@ function raftConflictSteps(connectedNode, isolatedNode) {
         const second = await writeExpectingRefusal(opened, isolatedNode, "blue");
         return `${first}. ${second}`;
       },
+      cutOffNode: isolatedNode,
       findObstacle: () => findCutObstacle(isolatedNode),
       isComplete: () => hasValue(connectedNode, "red") && !hasValue(isolatedNode, "red"),
     },
@@ -227,6 +230,7 @@ function eventualConflictSteps(connectedNode, isolatedNode) {
         const second = await writeAndShow(opened, isolatedNode, "blue");
         return `${first}. ${second}`;
       },
+      cutOffNode: isolatedNode,
       findObstacle: () => findCutObstacle(isolatedNode),
       isComplete: () => hasValue(connectedNode, "red") && hasValue(isolatedNode, "blue"),
     },
@@ -289,6 +293,7 @@ function failoverSteps(oldLeaderNode, term) {
         + `majority answered it (check-quorum). It stayed a pre-candidate in term ${term}, because a `
         + "pre-vote that fails changes no term.",
       furtherReading: "src/full/raft/timers.rs. ./run_server.sh --demo replays each message",
+      cutOffNode: oldLeaderNode,
       findObstacle: () => findTermObstacle() || findLinkObstacle(oldLeaderNode),
       isComplete: () => findLeader() !== undefined && oldLeaderNode.status.raft_role === "candidate",
     },
@@ -304,6 +309,7 @@ function failoverSteps(oldLeaderNode, term) {
         const second = await writeExpectingRefusal(opened, oldLeaderNode, "Bob");
         return `${first}. ${second}`;
       },
+      cutOffNode: oldLeaderNode,
       findObstacle: () => findCutObstacle(oldLeaderNode) || findLeaderObstacle(),
       isComplete: () => hasValue(findLeader(), "Ada"),
     },

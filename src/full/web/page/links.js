@@ -9,7 +9,7 @@
 /** The states that a node reports for a link, from worst to best. */
 const LINK_STATES = ["partitioned", "refused", "connecting", "syncing", "live"];
 
-/** The page's last change to each end of a link, as `{ action, request }`. */
+/** The page's last request to change each end of a link, as a promise. */
 const lastLinkChanges = new Map();
 
 /** Returns the state of a node's link to one of its `status.peers`, without the reason for a refusal. */
@@ -44,10 +44,9 @@ function linksOf(node) {
   return others.map(other => ({ a: node, b: other }));
 }
 
+/** Only the links in the diagram count. A node may also report a cut to a member that has left unnoticed. */
 function isAnyLinkCut() {
-  return reachableNodes().some(({ status }) => {
-    return status.peers.some(peer => linkState(status, peer) === "partitioned");
-  });
+  return listEdges().some(isEdgeCut);
 }
 
 /** Whether all links of `node` are cut. */
@@ -89,9 +88,9 @@ async function setLinks(links, action) {
 /** Waits for the previous change to this end. If a heal overtook a slow cut, the link would stay cut. */
 function enqueueLinkChange(from, to, action) {
   const end = `${idOf(from)} ${idOf(to)}`;
-  const previous = lastLinkChanges.get(end)?.request;
+  const previous = lastLinkChanges.get(end);
   const request = Promise.allSettled([previous]).then(() => setLinkEnd(from, to, action));
-  lastLinkChanges.set(end, { action, request });
+  lastLinkChanges.set(end, request);
   return request;
 }
 
@@ -116,10 +115,9 @@ async function setLinksAndReport(links, action) {
   }
 }
 
-function healAllLinks() {
-  // The polls do not show a cut that is still on its way.
-  const hasRequestedCut = [...lastLinkChanges.values()].some(change => change.action === "cut");
-  if (hasRequestedCut || isAnyLinkCut()) {
-    setLinksAndReport(nodes.flatMap(linksOf), "heal");
+/** Heals the links of `edges` (topology.js). */
+function healEdges(edges) {
+  if (edges.length > 0) {
+    setLinksAndReport(edges.map(({ from, to }) => ({ a: from, b: to })), "heal");
   }
 }

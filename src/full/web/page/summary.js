@@ -55,10 +55,12 @@ function clusterHealth() {
 
 /**
  * Returns the peers that are slow to acknowledge the changes of a reachable node. A seed that has never
- * replied (`met` is false) does not count: it lacks every change, but may just not be started yet.
+ * replied (`met` is false) does not count: it lacks every change, but may just not be started yet. Nor does
+ * a peer behind a cut link, which no change can reach.
  */
-function laggingPeers(node) {
-  return node.status.peers.filter(peer => peer.met !== false && peer.lag_ms > LAG_WARNING_MS);
+function laggingPeers({ status }) {
+  const peers = status.peers.filter(peer => peer.met !== false && linkState(status, peer) !== "partitioned");
+  return peers.filter(peer => peer.lag_ms > LAG_WARNING_MS);
 }
 
 function describeCluster() {

@@ -68,6 +68,15 @@ function listEdges() {
   return edges;
 }
 
+function isEdgeCut({ link }) {
+  return link.state === "partitioned";
+}
+
+/** Whether an edge is cut or can be cut. A cut needs both ends, but one that responds can still be healed. */
+function isEdgeChangeable(edge) {
+  return isEdgeCut(edge) || (!isUnreachable(edge.from) && !isUnreachable(edge.to));
+}
+
 /** Returns half an ellipse, from the card of one node to that of another on its right. */
 function arcBetween(from, to) {
   const columnWidth = 100 / nodes.length;
@@ -98,7 +107,8 @@ function createLinkLabel(parent) {
   return label;
 }
 
-function updateLinkLabel(label, { from, to, link }) {
+function updateLinkLabel(label, edge) {
+  const { from, to, link } = edge;
   const [endpoints, button, description] = label.children;
 
   const { centreX, radiusY } = arcBetween(from, to);
@@ -107,12 +117,10 @@ function updateLinkLabel(label, { from, to, link }) {
   setText(endpoints, `${nameOf(from)} and ${nameOf(to)}`);
   setText(description, describeLink(link));
 
-  const isCut = link.state === "partitioned";
-  const hasDeadEnd = isUnreachable(from) || isUnreachable(to);
-  button.hidden = !localNode.status.fault_injection || (!isCut && hasDeadEnd);
+  button.hidden = !localNode.status.fault_injection || !isEdgeChangeable(edge);
   updateLinkButton(button, {
     names: [nameOf(from), nameOf(to)],
-    isCut,
+    isCut: isEdgeCut(edge),
     change: action => setLinksAndReport([{ a: from, b: to }], action),
   });
 
@@ -185,9 +193,10 @@ function renderTopologyHint() {
   const silentSeeds = seeds.filter(seed => linkState(localNode.status, seed) !== "refused");
 
   const sentences = [];
-  if (nodes.length === 1) {
+  if (nodes.length === 1 && silentSeeds.length === 0) {
     sentences.push("This node has no peers.");
-  } else if (!localNode.status?.fault_injection) {
+  }
+  if (nodes.length > 1 && !localNode.status?.fault_injection) {
     sentences.push("Start the nodes with --enable-fault-injection to cut links and run experiments here.");
   }
   if (silentSeeds.length > 0) {
