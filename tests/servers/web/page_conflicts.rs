@@ -33,7 +33,7 @@ fn a_write_during_a_question_is_asked_about_or_can_be_restored() {
     store_during_next_question(&page, LOCAL, "theirs");
     page.click_and_hold("delete", "GET", "fails");
     page.release();
-    assert_has(page.take_questions(), "“k” has changed since you read it");
+    assert_has(page.take_questions(), "differs from what you read");
     page.local.expect_value("k", "theirs");
 
     // The user agrees to store a deleted key again, but not to overwrite a value.
@@ -80,6 +80,45 @@ fn a_write_that_the_page_has_shown_is_asked_about_although_its_node_hangs() {
 
     check_that_a_value_in_the_table_counts_too(&mut page);
     check_that_a_silent_node_causes_no_other_question(&mut page);
+}
+
+/// The page's first look at the other node finds nothing, and its own node is then slow to reply.
+#[test]
+#[ignore = "drives a browser"]
+fn a_write_that_the_page_shows_while_a_button_waits_is_asked_about() {
+    let Some(mut page) = EditorPage::start() else { return };
+
+    for button in ["put", "delete"] {
+        for node in [REMOTE, LOCAL] {
+            page.reset();
+            page.click_and_hold(button, "GET", "succeeds");
+            store_and_release(&page, node, "precious");
+
+            assert_has(page.take_questions(), "“k” has a newer value on");
+            page.local.expect_value("k", if node == LOCAL { "precious" } else { "old" });
+        }
+    }
+
+    // After a yes, Delete asks no more, so its copy must be of the last value.
+    page.reset();
+    page.remote.set("k", "theirs");
+    page.agree_to("Delete it anyway?");
+    page.click_and_hold("delete", "GET", "succeeds");
+    store_and_release(&page, REMOTE, "precious");
+    page.press("undo");
+    page.local.expect_value("k", "precious");
+
+    page.press("delete");
+    page.click_and_hold("undo", "GET", "succeeds");
+    store_and_release(&page, LOCAL, "newest");
+    page.local.expect_value("k", "newest");
+}
+
+/// Stores `value` under `k` on `node`, and ends the page's wait once it shows that value.
+fn store_and_release(page: &EditorPage, node: &str, value: &str) {
+    page.browser.run(&format!("{}; pollAllNodesNow()", store(node, value)));
+    page.browser.wait_until(&format!("byId('records').textContent.includes('{value}')"));
+    page.release();
 }
 
 /// The key is opened only when its other node no longer replies.

@@ -131,6 +131,11 @@ fn no_button_moves_when_keys_come_go_or_differ() {
     wait_for_text("101–102 of 102 keys", || browser.text("#key-range"));
     assert_eq!(positions_on_each_screen(&browser, editor_buttons), editor_without_keys);
     assert_eq!(positions_on_each_screen(&browser, "#pager button"), pager_at_first);
+
+    // The other node has such keys, but too many to list them.
+    browser.type_into("#prefix", "remote");
+    browser.wait_for_text("#headline", &format!("No key with this prefix on {}", here.port));
+    assert_eq!(positions_on_each_screen(&browser, editor_buttons), editor_without_keys);
 }
 
 #[test]

@@ -25,7 +25,7 @@ function countedComparisons() {
 function describeComparisons() {
   // The open key is still compared, but a verdict above an empty table would seem to be about the prefix.
   if (keyList.prefix && keyList.keys.length === 0) {
-    return { headline: "No key found with this prefix", explanation: "Clear the filter to see all keys." };
+    return describeUnmatchedPrefix();
   }
 
   const comparisons = countedComparisons();
@@ -80,6 +80,17 @@ function describeComparisons() {
     headline: `${capitalize(subject)} agree on ${describeAllKeys(total)}`,
     explanation: "Each column is that node's copy, read every second.",
   };
+}
+
+/** A node beyond a broken link may have matching keys, and too many others to list them (listings.js). */
+function describeUnmatchedPrefix() {
+  if (hasUnlistedPeer()) {
+    return {
+      headline: `No key with this prefix on ${nameOf(keyList.node)}`,
+      explanation: "To search another node, choose it in “Send to node”.",
+    };
+  }
+  return { headline: "No key found with this prefix", explanation: "Clear the filter to see all keys." };
 }
 
 /** Raft nodes apply the same log, so their copies differ only if some have applied less of it. */

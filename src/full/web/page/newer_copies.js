@@ -7,6 +7,9 @@
 // B may hang just then. If the page has shown "blue", the user still expects a question. So a node that
 // cannot be read counts with the record that it reported last. One that has reported none causes no question:
 // otherwise, every write would need one for as long as a node is down.
+//
+// A may be slow too, and the page may show "blue" only while it waits for A. So reading and deciding are two
+// steps: `surveyNodes` reads, and `findNewerCopy` decides after the action's last wait.
 
 // @ts-check
 
@@ -25,35 +28,65 @@ function rememberRecord({ rememberedRecords }, encodedKey, record) {
   }
 }
 
+function recallRecord(node, key) {
+  return node.rememberedRecords.get(decodeBytes(key.encoded)) ?? null;
+}
+
 /** Returns the node's record of the key, or the remembered one if the node does not reply, or null. */
 async function readOrRecallRecord(node, key) {
-  const recall = () => node.rememberedRecords.get(decodeBytes(key.encoded)) ?? null;
+  const recall = () => recallRecord(node, key);
 
   // A node that is known to hang would delay every write by a timeout.
   return isUnreachable(node) ? recall() : fetchJson(node, `/records/${key.encoded}`).catch(recall);
 }
 
 /**
- * Returns the key's newest copy as `{ node, record }`, if the target has an older one with other contents.
- * The record is a value or a tombstone.
+ * Reads the key's record on every node, and returns a *survey* for `findNewerCopy`. Returns null in Raft mode
+ * and for a single node, which have no conflicting copies.
  */
-async function findNewerCopy({ key, node: targetNode }) {
-  if (isRaftMode()) {
-    return undefined;
+async function surveyNodes({ key, node: targetNode }) {
+  if (isRaftMode() || nodes.length === 1) {
+    return null;
   }
+
+  const shownVersions = new Map(nodes.map(node => [node, versionOf(recallRecord(node, key))]));
 
   const others = nodes.filter(node => node !== targetNode);
   const reads = others.map(async node => ({ node, record: await readOrRecallRecord(node, key) }));
   const copies = await Promise.all(reads);
-  const newest = copies.sort((a, b) => compareStrings(versionOf(a.record), versionOf(b.record))).at(-1);
-  if (!newest?.record) {
-    return undefined;
-  }
 
   // The target is read last, so that a write which is spreading from it is not taken for one that it lacks.
   const own = await readOrRecallRecord(targetNode, key);
-  const isNewer = versionOf(newest.record) > versionOf(own);
+  return { key, shownVersions, copies, own };
+}
+
+/**
+ * Returns the key's newest copy as `{ node, record }`, if the survey's target had an older one with other
+ * contents. The record is a value or a tombstone. If the action has read a `revision` since the survey, the
+ * copy must be newer than that too.
+ */
+function findNewerCopy(survey, revision = null) {
+  if (survey === null) {
+    return undefined;
+  }
+  const { key, shownVersions, copies, own } = survey;
+
+  // Only what the page has shown since the survey began adds to it. An earlier record may be long gone.
+  const remembered = nodes.map(node => ({ node, record: recallRecord(node, key) }));
+  const shownSince = remembered.filter(({ node, record }) => versionOf(record) !== shownVersions.get(node));
+
+  const candidates = [...copies, ...shownSince];
+  const newest = candidates.sort((a, b) => compareStrings(versionOf(a.record), versionOf(b.record))).at(-1);
+
+  const version = versionOf(newest.record);
+  const isNewer = version > versionOf(own) && version > (revision?.version ?? "");
   return isNewer && !haveSameContents(newest.record, own) ? newest : undefined;
+}
+
+/** Returns the result of `findNewerCopy`, if that copy is a value. */
+function findNewerValue(survey, revision = null) {
+  const newer = findNewerCopy(survey, revision);
+  return isLiveRecord(newer?.record) ? newer : undefined;
 }
 
 /** Whether two records are known to have the same value and expiry, or both have no value. */
@@ -64,17 +97,12 @@ function haveSameContents(a, b) {
   return a.value_hex === b.value_hex && a.end_ms === b.end_ms && !isCutShort(a) && !isCutShort(b);
 }
 
-/** Returns the node of `findNewerCopy`, if that copy is a value. */
-async function findNewerHolder(target) {
-  const newer = await findNewerCopy(target);
-  return isLiveRecord(newer?.record) ? newer.node : undefined;
-}
-
 /** Throws unless the user says yes to `question`. `newer` is from `findNewerCopy`. */
 function askAboutNewerCopy({ key, node }, newer, question) {
   const change = isLiveRecord(newer.record) ? "has a newer value" : "has been deleted or has expired";
   const problem = `${change} on ${nameOf(newer.node)}`;
-  if (!confirm(`${quoteKey(key)} ${problem}, which may not have reached ${nameOf(node)}. ${question}`)) {
+  const delay = newer.node === node ? "" : `, which may not have reached ${nameOf(node)}`;
+  if (!confirm(`${quoteKey(key)} ${problem}${delay}. ${question}`)) {
     throw new Error(`the key ${problem}`);
   }
 }

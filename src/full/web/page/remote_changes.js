@@ -14,8 +14,6 @@
 /** How long a Raft follower may take to apply a write that it has forwarded to the leader. */
 const APPLY_GRACE_MS = 1000;
 
-const REMOTE_CHANGE_WARNING = "The key has changed since you read it.";
-
 const EXPIRY_NOTICE = "The value has expired.";
 
 /**
@@ -36,6 +34,14 @@ function setLoadedRevision(revision) {
   if (revision !== undefined) {
     lastLoaded = { key: currentTarget().key, revision };
   }
+}
+
+/**
+ * Says that `node` lacks the revision in the form, in words that follow the key. Across a cut, the key need
+ * not have changed: the user may have read it from the other side, and then chosen this node.
+ */
+function describeChange(node) {
+  return isAnyLinkCut() ? `on ${nameOf(node)} differs from what you read` : "has changed since you read it";
 }
 
 /** Whether a record has a value that has not expired, as far as the browser's clock can tell. */
@@ -73,10 +79,11 @@ function hasRemoteChange() {
  * unless the user agrees. An expiry of `known` is no such write. `deadline` serves only to word the question.
  */
 async function readBeforeOverwrite(target, known, deadline, { mayUndoDelete = false } = {}) {
-  const newer = await findNewerCopy(target);
-  if (isLiveRecord(newer?.record)) {
+  const survey = await surveyNodes(target);
+  const newerValue = findNewerValue(survey);
+  if (newerValue !== undefined) {
     // Whatever value the target has would lose against that one, so it needs no second question.
-    askAboutNewerCopy(target, newer, "Overwrite it?");
+    askAboutNewerCopy(target, newerValue, "Overwrite it?");
     return ANY_REVISION;
   }
 
@@ -92,7 +99,14 @@ async function readBeforeOverwrite(target, known, deadline, { mayUndoDelete = fa
   if (current !== null && !isAsKnown) {
     // The user agrees to overwrite a value without having seen it, so it does not matter which one. With a
     // condition, a key that changes while each question is open could never be written.
-    askAboutChange(target.key, known, overwriteQuestion(current, deadline));
+    askAboutChange(target, known, overwriteQuestion(current, deadline));
+    return ANY_REVISION;
+  }
+
+  // The page may have shown a write while it waited for the target.
+  const newer = findNewerCopy(survey, current);
+  if (isLiveRecord(newer?.record)) {
+    askAboutNewerCopy(target, newer, "Overwrite it?");
     return ANY_REVISION;
   }
 
@@ -102,7 +116,7 @@ async function readBeforeOverwrite(target, known, deadline, { mayUndoDelete = fa
   if (isAsKnown) {
     askAboutNewerCopy(target, newer, "Store it again?");
   } else {
-    askAboutChange(target.key, known, "It has no value now. Store it again?");
+    askAboutChange(target, known, "It has no value now. Store it again?");
   }
 
   // The user has not agreed to overwrite anything, and the question may have been open for minutes.
@@ -118,8 +132,8 @@ function overwriteQuestion(current, deadline) {
 }
 
 /** Throws unless the user says yes to `question`. It names the key, which may have left the form by now. */
-function askAboutChange(key, known, question) {
-  const problem = known ? "has changed since you read it" : "has a value that you have not read";
+function askAboutChange({ key, node }, known, question) {
+  const problem = known ? describeChange(node) : "has a value that you have not read";
   if (!confirm(`${quoteKey(key)} ${problem}. ${question}`)) {
     throw new Error(`the key ${problem}`);
   }
@@ -140,7 +154,7 @@ function reloadIfChanged() {
 
   if (isBeingEdited()) {
     const isExpiry = hasExpired(loadedRevision) && !isLiveRecord(selectedNode().record);
-    showStatus(isExpiry ? EXPIRY_NOTICE : REMOTE_CHANGE_WARNING, "bad");
+    showStatus(isExpiry ? EXPIRY_NOTICE : `The key ${describeChange(selectedNode())}.`, "bad");
   } else if (!formClaim?.isReloading) {
     reloadInBackground(currentTarget());
   }
@@ -159,7 +173,7 @@ async function reloadInBackground(target) {
   } catch (error) {
     // The next poll leads to another attempt.
     if (ownsForm(claim) && !isBeingEdited()) {
-      showStatus(`${REMOTE_CHANGE_WARNING} Could not reload it: ${error.message}`, "bad");
+      showStatus(`The key ${describeChange(target.node)}. Could not reload it: ${error.message}`, "bad");
     }
   }
   claim.isReloading = false;
@@ -182,5 +196,6 @@ function showReloadedValue(target, value) {
   if (value !== null) {
     loadedRevision.isUnseen = true;
   }
-  showStatus(`The key has changed, and was read again: ${editorStatus.text}`, "warn", editorStatus.deadline);
+  const news = isAnyLinkCut() ? `on ${nameOf(target.node)} differed from what you read` : "has changed";
+  showStatus(`The key ${news}, and was read again: ${editorStatus.text}`, "warn", editorStatus.deadline);
 }

@@ -58,25 +58,26 @@ async function copyAndDelete(target, known, olderCopies) {
     known.isUnseen = false;
   }
 
-  const newer = await findNewerCopy(target);
-  if (isLiveRecord(newer?.record)) {
-    askAboutNewerCopy(target, newer, "Delete it anyway?");
-    return deleteLatestValue(target, olderCopies);
-  }
-
-  const copy = await readCopyOrAsk(target);
-  if (copy === undefined) {
-    return deleteAndKeep(target, copy, hasReadKey ? known : ANY_REVISION, olderCopies);
-  }
+  // A newer value on another node leads to a question in any case, and the key is copied after that.
+  const survey = await surveyNodes(target);
+  const copy = findNewerValue(survey) === undefined ? await readCopyOrAsk(target) : undefined;
 
   // A user who has not read the key means whatever value it has, and can still undo the delete. Nor is there
   // anything to ask if the key has no value.
-  const hasChanged = hasReadKey && copy !== null && (isUnseen || copy.version !== known?.version);
-  if (!hasChanged) {
+  const hasChanged = hasReadKey && Boolean(copy) && (isUnseen || copy.version !== known?.version);
+
+  // This includes a write that the page has shown while it waited for the copy.
+  const newer = findNewerValue(survey, copy);
+
+  if (hasChanged) {
+    askAboutChange(target, known, "Delete it anyway?");
+  } else if (newer !== undefined) {
+    askAboutNewerCopy(target, newer, "Delete it anyway?");
+  } else if (copy === undefined) {
+    return deleteAndKeep(target, copy, hasReadKey ? known : ANY_REVISION, olderCopies);
+  } else {
     return deleteAndKeep(target, copy, copy, olderCopies);
   }
-
-  askAboutChange(target.key, known, "Delete it anyway?");
   return deleteLatestValue(target, olderCopies);
 }
 
@@ -86,7 +87,15 @@ async function copyAndDelete(target, known, olderCopies) {
  */
 async function deleteLatestValue(target, olderCopies) {
   for (let attempt = 0; attempt < DELETE_ATTEMPTS_MAX; attempt++) {
-    const copy = await readCopyOrAsk(target, await findNewerHolder(target));
+    const survey = await surveyNodes(target);
+    const newer = findNewerValue(survey);
+    const copy = await readCopyOrAsk(target, newer?.node);
+
+    const isCopyOutdated = versionOf(findNewerValue(survey, copy)?.record) > versionOf(newer?.record);
+    if (isCopyOutdated) {
+      continue;
+    }
+
     try {
       return await deleteAndKeep(target, copy, copy ?? ANY_REVISION, olderCopies);
     } catch (error) {
@@ -113,12 +122,14 @@ async function readCopyOrAsk(target, newerHolder = undefined) {
   } catch (error) {
     askAfterFailedRead(target.key, error, "Undo cannot restore it. Delete it anyway?");
   }
-  return readCopy(target, await findNewerHolder(target)).catch(() => undefined);
+
+  const newer = findNewerValue(await surveyNodes(target));
+  return readCopy(target, newer?.node).catch(() => undefined);
 }
 
 /**
  * Returns a result of `readKey`, with the `key`, and whether an Undo has sent it. Returns null if neither
- * node has a value. `newerHolder` is from `findNewerHolder`.
+ * node has a value. `newerHolder` is the node of `findNewerValue`.
  */
 async function readCopy({ key, node }, newerHolder = undefined) {
   for (const holder of newerHolder === undefined ? [node] : [newerHolder, node]) {
@@ -191,7 +202,8 @@ async function undoDelete(copy) {
 
 /** Returns the revision that the key has afterwards. */
 async function restore(target, copy) {
-  // Ask the node, because the last poll may be out of date.
+  // Ask the nodes, because the last poll may be out of date.
+  let survey = await surveyNodes(target);
   let current = await readKey(target, copy.bytes.length);
 
   let { deadline } = copy;
@@ -199,13 +211,14 @@ async function restore(target, copy) {
     deadline = dropIfPassed(deadline, target.key, "Restore");
 
     // The question may have been open for minutes.
+    survey = await surveyNodes(target);
     current = await readKey(target, copy.bytes.length);
   }
 
   if (current === null) {
-    const newerHolder = await findNewerHolder(target);
-    if (newerHolder !== undefined) {
-      throw new Error(`the key has a newer value on ${nameOf(newerHolder)}`);
+    const newer = findNewerValue(survey);
+    if (newer !== undefined) {
+      throw new Error(`the key has a newer value on ${nameOf(newer.node)}`);
     }
 
     copy.wasSent = true;
