@@ -165,6 +165,9 @@ fn the_hang_lab_names_the_timer_that_ran_out_first_and_its_verdict_ends_with_the
     let picks_one = "texts.filter(text => text.includes('hears no heartbeats'))";
     assert_eq!(browser.eval(picks_one), json!([]));
 
+    // No event says how much time the other follower's timer had left.
+    assert_reload_keeps_the_guide(&browser);
+
     press_guide_button(&browser, "Resume");
     wait_for_part(&browser, "#guide-title", "All nodes follow");
     assert!(!browser.text("#guide").contains("guessed"));
@@ -236,9 +239,7 @@ fn in_the_crash_lab_the_node_that_has_missed_writes_loses() {
 
     // The reloaded page never sees the node lag.
     browser.wait_until(&format!("hasCaughtUp(nodeAt({laggard}), nodeAt({winner}))"));
-    browser.call("POST", "/refresh", &json!({}));
-    browser.wait_for_text("#guide-title", "You guessed “No”, and that is right");
-    assert_has(browser.text("#guide-text"), &format!("lacked the committed #{first_missed} to"));
+    assert_reload_keeps_the_guide(&browser);
 
     assert_eq!(demo.audit(), 0);
     assert_eq!(browser.console_errors(), [""; 0]);
@@ -369,17 +370,56 @@ fn a_lab_goes_on_after_a_reload_and_stays_solved_in_another_browser() {
 
     browser.call("POST", "/refresh", &json!({}));
     browser.wait_for_text("#guide-title", "You guessed “No”, but the answer is “Yes”");
-    press_guide_button(&browser, "Heal the links");
-    browser.wait_for_text("#guide-action", "See the summary");
 
-    browser.call("POST", "/refresh", &json!({}));
-    browser.wait_for_text("#guide-label", "Summary");
+    // Without writes, the page could not work out the answer again.
+    browser.click("#pause-clients");
+    browser.wait_for_text("#load", "The clients are paused.");
+    assert_reload_keeps_the_guide(&browser);
+
+    press_guide_button(&browser, "Heal the links");
+    press_guide_button(&browser, "See the summary");
+    browser.wait_for_text("#load", "The clients are writing.");
+    demo.post("/clients/pause");
+    assert_reload_keeps_the_guide(&browser);
+    assert_clients_stay_paused(&browser, &demo);
 
     drop(browser);
     let Some(browser) = Browser::start() else { return };
     load_page(&browser, &demo);
     browser.wait_for_text("#guide-label", "Summary");
     assert_eq!(browser.eval(SOLVED_LABS), json!(["partition-lab"]));
+    assert_clients_stay_paused(&browser, &demo);
+}
+
+#[test]
+#[ignore = "drives a browser"]
+fn a_reload_of_a_labs_question_leaves_the_clients_paused() {
+    let Some((browser, demo)) = open_demo_page("--eventual") else { return };
+    browser.wait_for_text("#guide-title", "Partition lab");
+    demo.post("/clients/pause");
+
+    assert_reload_keeps_the_guide(&browser);
+
+    assert_clients_stay_paused(&browser, &demo);
+}
+
+/// Reloads the page, and asserts that the guide says the same as before.
+#[track_caller]
+fn assert_reload_keeps_the_guide(browser: &Browser) {
+    let parts = ["#guide-label", "#guide-title", "#guide-text", "#guide-detail"];
+    let before = parts.map(|part| browser.text(part));
+
+    browser.call("POST", "/refresh", &json!({}));
+    browser.wait_until("openedAtUs !== null");
+
+    assert_eq!(parts.map(|part| browser.text(part)), before);
+}
+
+/// The page may have asked to resume the clients, so this first waits for its requests.
+#[track_caller]
+fn assert_clients_stay_paused(browser: &Browser, demo: &RunningDemo) {
+    browser.wait_until("unseenChanges.length === 0");
+    assert_eq!(demo.state()["counter"]["is_paused"], true);
 }
 
 #[test]
@@ -442,9 +482,13 @@ fn check_verdict_for_a_surviving_entry(browser: &Browser) {
 fn check_end_of_labs(browser: &Browser) {
     // The other labs were skipped, so they come before the summary.
     browser.wait_for_text("#guide-action", "Next: hang lab");
-    browser.call("POST", "/refresh", &json!({}));
-    browser.wait_for_text("#guide-title", "Hang lab");
+    assert_reload_keeps_the_guide(browser);
     assert_eq!(browser.eval(SOLVED_LABS), json!(["isolated-leader-lab"]));
+
+    // The verdict ends with its run, although the lab's address stays the same.
+    browser.click("#isolated-leader-lab");
+    browser.wait_for_text("#guide-title", "Isolated leader lab");
+    assert_reload_keeps_the_guide(browser);
 
     browser.click("#open-summary");
     browser.wait_until("byId('next-lesson').checkVisibility()");

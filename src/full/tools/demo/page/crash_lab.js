@@ -8,10 +8,7 @@
 
 const FIRST_TO_ASK_WINS = "Yes, if it asks first";
 
-/**
- * Notes the crash, and the committed entries that the node which is cut off had missed by then. After a
- * reload, that node may have caught up, so that `missed.first` is too high. The verdict does not use it.
- */
+/** Notes the crash, and the committed entries that the node which is cut off had missed by then. */
 function observeMissedEntries(trial) {
   const crash = trial.injections.find(event => event.kind === "kill");
   if (trial.missed !== undefined) {
@@ -21,11 +18,12 @@ function observeMissedEntries(trial) {
     return;
   }
 
-  // The viewer may have used a node's own button, on another node or after a heal.
+  // The viewer may have used a node's own button: too early, on another node, or after a heal.
   const victim = nodeAt(crash.port);
+  const missed = findMissedEntries(trial.port, victim);
   trial.crash = crash;
-  if (victim.raft.role === "leader" && isCutOff(trial.port, crash)) {
-    trial.missed = { ...findMissedEntries(trial.port, victim), term: victim.raft.term };
+  if (victim.raft.role === "leader" && isCutOff(trial.port, crash) && missed.first <= missed.last) {
+    trial.missed = { ...missed, term: victim.raft.term };
   }
 }
 
@@ -46,10 +44,7 @@ function findCrashLabStage({ port, crash, missed }) {
   if (crash === undefined) {
     return isCutOff(port) ? fallingBehindView(port) : undefined;
   }
-
-  // The viewer may have killed the leader before the node had missed anything.
-  const hasMissedEntries = missed !== undefined && missed.first <= missed.last;
-  if (!hasMissedEntries || !isDown(nodeAt(crash.port)) || findVoteAfter(crash) !== undefined) {
+  if (missed === undefined || !isDown(nodeAt(crash.port)) || findVoteAfter(crash) !== undefined) {
     return undefined;
   }
 

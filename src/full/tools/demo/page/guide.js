@@ -83,9 +83,13 @@ function findLastIndexOfCluster() {
   return Math.max(...cluster.nodes.map(node => node.raft?.last_index ?? 0));
 }
 
-function openSummary() {
+function showSummary() {
   resetGuide();
   isSummaryOpen = true;
+}
+
+function openSummary() {
+  showSummary();
   setUpCluster(repairAndResume);
 }
 
@@ -96,44 +100,48 @@ function openFreePlay() {
   byId("guide-action").focus({ preventScroll: true });
 }
 
-/** A lab needs a whole cluster, and writes. */
-function openLab(lab) {
+function showLab(lab) {
   resetGuide();
   labRun = createLabRun(lab);
+}
+
+/** A lab needs a whole cluster, and writes. */
+function openLab(lab) {
+  showLab(lab);
   setUpCluster(repairAndResume);
 }
 
-/** Opens the first lab that is not solved, or else the summary. */
-function openNextLesson() {
+/** Shows the first lab that is not solved, or else the summary. */
+function showNextLesson() {
   const lab = findUnsolvedLab();
   if (lab === undefined) {
-    openSummary();
+    showSummary();
   } else {
-    openLab(lab);
+    showLab(lab);
   }
+}
+
+function openNextLesson() {
+  showNextLesson();
+  setUpCluster(repairAndResume);
 }
 
 function createLabRun(lab) {
   return { lab, firstAttempt: nextAttemptId(), guess: null, port: null, trial: null, verdict: null };
 }
 
-/** Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. */
+/**
+ * Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. So
+ * this neither repairs a fault nor resumes the clients.
+ */
 function startGuide() {
   resetGuide();
-  if (hasFaults()) {
-    resumeLabRun();
+  if (resumeLabRun() || hasFaults() || showPlaceInUrl()) {
     return;
   }
 
-  // A reload on a verdict must not ask the lab's question again.
-  if (!solvedLabs.has(findLabInUrl()) && openPlaceInUrl()) {
-    return;
-  }
-
-  if (solvedLabs.size > 0) {
-    openNextLesson();
-  } else if (!isRaftMode()) {
-    labRun = createLabRun(availableLabs()[0]);
+  if (solvedLabs.size > 0 || !isRaftMode()) {
+    showNextLesson();
   } else if (cluster.counter.is_paused) {
     introduction = createIntroduction();
   }
@@ -162,7 +170,7 @@ function updateGuide() {
   if (labRun !== null && waitingSetup === null) {
     updateLabRun(injections);
   }
-  pushPlace();
+  savePlace();
 }
 
 function updateIntroduction() {
@@ -200,10 +208,7 @@ function updateLabRun(injections) {
     return;
   }
 
-  if (labRun.trial === null) {
-    labRun.trial = { port: labRun.port, firstAttempt: nextAttemptId() };
-    replacePlace();
-  }
+  labRun.trial ??= { port: labRun.port, firstAttempt: nextAttemptId() };
   labRun.trial.injections = injections;
   lab.observe?.(labRun.trial);
 

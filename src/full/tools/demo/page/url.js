@@ -3,8 +3,10 @@
 // The places are `#introduction-3`, `#lab-2`, `#summary` and `#explore`. The guide owns the state, and the
 // URL follows it. Only the browser's own navigation goes the other way.
 //
-// Once a lab's fault has begun, its entry in the browser's history also has the viewer's guess, and when the
-// lab was opened. The supervisor sends all events again after a reload, so that is enough to go on.
+// Once a lab's fault has begun, its entry in the browser's history also has the viewer's guess, the
+// verdict, and when the lab was opened. The supervisor sends all events again after a reload, so that is
+// enough to go on. But the events would not give the same verdict again, because it also depends on timers
+// and requests that the page saw at the time.
 
 function currentPlace() {
   if (introduction !== null) {
@@ -16,39 +18,51 @@ function currentPlace() {
   return isSummaryOpen ? "#summary" : "#explore";
 }
 
-/** Adds an entry to the browser's history if the guide has moved on. */
-function pushPlace() {
+function currentHistoryState() {
+  const state = { demoId: cluster.demo_id };
+  if (labRun === null || injectionsSinceOpening().length === 0) {
+    return state;
+  }
+
+  const { firstAttempt, guess, port, verdict } = labRun;
+  return { ...state, openedAtUs, run: { firstAttempt, guess, port, verdict } };
+}
+
+/** Adds an entry to the browser's history if the guide has moved on, and keeps that entry up to date. */
+function savePlace() {
+  const state = currentHistoryState();
   if (location.hash !== currentPlace()) {
-    history.pushState({ demoId: cluster.demo_id }, "", currentPlace());
+    history.pushState(state, "", currentPlace());
+  } else if (JSON.stringify(state) !== JSON.stringify(history.state)) {
+    // Browsers limit how often a page may change its history, so this must not happen at every poll.
+    replacePlace();
   }
 }
 
 /** Corrects the URL without a new entry. Otherwise, Back would return to the URL that led here. */
 function replacePlace() {
-  const state = { demoId: cluster.demo_id };
-  if (labRun?.trial) {
-    const { firstAttempt, guess, port } = labRun;
-    Object.assign(state, { openedAtUs, run: { firstAttempt, guess, port } });
-  }
-  history.replaceState(state, "", currentPlace());
+  history.replaceState(currentHistoryState(), "", currentPlace());
 }
 
-/** Goes on with the lab whose fault had begun before a reload, if there is one. */
+/** Goes on with the lab whose fault had begun before a reload, and returns whether there is one. */
 function resumeLabRun() {
   const lab = findLabInUrl();
   const { state } = history;
-  if (lab !== undefined && state?.demoId === cluster.demo_id && state.run !== undefined) {
-    labRun = { ...createLabRun(lab), ...state.run };
-    openedAtUs = state.openedAtUs;
+  if (lab === undefined || state?.demoId !== cluster.demo_id || state.run === undefined) {
+    return false;
   }
+
+  labRun = { ...createLabRun(lab), ...state.run };
+  openedAtUs = state.openedAtUs;
+  return true;
 }
 
 function findLabInUrl() {
   return availableLabs().find((_lab, index) => location.hash === `#lab-${index + 1}`);
 }
 
-/** Opens the place that the URL names, and returns whether there is one. */
-function openPlaceInUrl() {
+/** Shows the place that the URL names, and returns whether there is one. */
+function showPlaceInUrl() {
   // The page reloads when a new demo takes over its port, and that demo should start at the beginning.
   if (history.state !== null && history.state.demoId !== cluster.demo_id) {
     return false;
@@ -60,9 +74,9 @@ function openPlaceInUrl() {
   if (name === "introduction" && isRaftMode() && index in INTRODUCTION) {
     openIntroduction(index);
   } else if (findLabInUrl() !== undefined) {
-    openLab(findLabInUrl());
+    showLab(findLabInUrl());
   } else if (name === "summary" && solvedLabs.size > 0) {
-    openSummary();
+    showSummary();
   } else if (name === "explore") {
     resetGuide();
   } else {
@@ -73,9 +87,14 @@ function openPlaceInUrl() {
 
 function initUrl() {
   window.onpopstate = () => {
-    if (cluster !== null) {
-      openPlaceInUrl();
-      replacePlace();
+    if (cluster === null) {
+      return;
     }
+
+    // Unlike a reload, Back and Forward act like a click on the tab of a lab or of the summary.
+    if (showPlaceInUrl() && (labRun !== null || isSummaryOpen)) {
+      setUpCluster(repairAndResume);
+    }
+    replacePlace();
   };
 }
