@@ -26,6 +26,9 @@ const PROJECTOR_HEIGHT: u32 = 768;
 /// A phone, the narrowest screens with a log beside its card and with two columns, and a laptop.
 const WIDTHS: [u32; 4] = [PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
 
+/// The smallest phones, or a laptop that zooms in to 400 %.
+const NARROWEST_WIDTH: u32 = 320;
+
 #[test]
 #[ignore = "drives a browser"]
 fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
@@ -71,6 +74,8 @@ fn nothing_overlaps_in_the_introduction_a_lab_or_a_replay() {
     browser.click(".kill");
     browser.wait_for_text(".role", "killed");
     check_layout(&browser);
+
+    check_that_solved_labs_leave_the_last_buttons_in_view(&browser);
 
     // The measurement must be able to fail.
     browser.run("document.querySelector('.role').style.fontSize = '60px'");
@@ -152,6 +157,9 @@ fn check_layout(browser: &Browser) {
     browser.assert_all_text_is_readable();
     let script = "render(); return findLayoutFaults();";
 
+    browser.set_viewport(NARROWEST_WIDTH, PHONE_HEIGHT);
+    assert_eq!(browser.run(script), json!([]), "on the narrowest screen");
+
     browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
     assert_eq!(browser.run(script), json!([]), "on a projector");
     wait_for_next_poll(browser);
@@ -162,6 +170,12 @@ fn check_layout(browser: &Browser) {
     }
 
     check_at_every_width(browser, script);
+}
+
+fn check_that_solved_labs_leave_the_last_buttons_in_view(browser: &Browser) {
+    browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
+    let solve_labs = "for (const lab of LABS) { solvedLabs.add(lab); } render(); scrollTo(0, 0);";
+    assert_in_view_after(browser, solve_labs, &[".node:last-child .buttons"]);
 }
 
 /// Checks every step of the replay that is open, and closes it.

@@ -158,7 +158,7 @@ fn the_eventual_demo_accounts_for_every_lost_increment_whichever_links_are_cut()
     let Some((browser, demo)) = open_demo_page("--eventual") else { return };
     let [first, second, third] = demo.ports;
     let cases = [
-        (format!("Cut off {third}"), "only one of".to_string()),
+        (format!("Cut off {third}"), "if clients write on both sides".to_string()),
         (format!("Cut the link between {first} and {second}"), format!("by way of {third}")),
     ];
 

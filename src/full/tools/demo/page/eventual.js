@@ -66,7 +66,8 @@ function describeOutlook(running) {
 
   const relay = running.find(port => cut.every(end => port !== end && canTalk(port, end)));
   if (relay === undefined) {
-    return "Writes on both sides of a cut make the copies differ, and only one of them will survive.";
+    return "A cut alone loses nothing. But if clients write on both sides of it, only one side's writes "
+      + "will survive.";
   }
   return `The writes of ${formatList(cut)} reach each other only late, by way of ${relay}. Whenever a `
     + "client adds 1 to a copy that is out of date, increments are lost.";
