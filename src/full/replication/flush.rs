@@ -56,10 +56,9 @@ impl ReplicationManager {
     }
 
     /// Returns the address of a member that is sending keys which this node has missed.
-    ///
-    /// This is a reason to fail, and so it holds only while [`Self::awaits_returning_member`] makes
-    /// the caller wait first. Otherwise, a member that needs only a moment would cause a failure.
     pub(super) fn sending_member(&self) -> Option<String> {
+        // Callers wait only while a member is awaited. At any other time they would fail at once,
+        // although the sender may need only a moment.
         if !self.awaits_returning_member() {
             return None;
         }

@@ -50,6 +50,8 @@ pub struct InboundConnection {
     sends_only_deletes: AtomicBool,
     /// The ticks since bytes last arrived: see [`InboundTable::tick_silence`].
     silent_ticks: AtomicU64,
+    /// Whether no bytes have arrived since [`InboundTable::suspect_half_open`].
+    may_be_half_open: AtomicBool,
     socket: Arc<dyn Socket>,
     /// False once the connection has been fenced. This is a mutex, not an atomic, because it stays
     /// locked while a request is executed. Fencing therefore waits for that request to finish.
@@ -104,6 +106,7 @@ impl InboundPeer {
     pub(crate) fn record_activity(&self) {
         if !self.is_cut_silently() {
             self.entry.silent_ticks.store(0, Ordering::Relaxed);
+            self.entry.may_be_half_open.store(false, Ordering::Relaxed);
             self.handler.on_inbound_activity(self.id());
         }
     }
@@ -170,6 +173,7 @@ impl InboundTable {
             is_sending_backlog: AtomicBool::new(false),
             sends_only_deletes: AtomicBool::new(false),
             silent_ticks: AtomicU64::new(0),
+            may_be_half_open: AtomicBool::new(false),
             socket,
             is_current: Mutex::new(true),
         });
@@ -210,7 +214,20 @@ impl InboundTable {
 
     /// Returns whether the node `id` is connected, and has sent a whole copy since it connected.
     pub(crate) fn has_synced(&self, id: NodeId) -> bool {
-        lock(&self.connections).get(&id).is_some_and(|connection| connection.has_synced)
+        let connections = lock(&self.connections);
+        let Some(connection) = connections.get(&id) else { return false };
+        connection.has_synced && !connection.may_be_half_open.load(Ordering::Relaxed)
+    }
+
+    /// Makes the connection from node `id` count as not synced until its next bytes arrive.
+    ///
+    /// Call this when the link in the other direction fails. If the network drops packets, the peer
+    /// gives up its connection too, but this end is not told: the connection is *half-open*. Its
+    /// sync then says nothing about the writes that the peer has accepted since.
+    pub(crate) fn suspect_half_open(&self, id: NodeId) {
+        if let Some(connection) = lock(&self.connections).get(&id) {
+            connection.may_be_half_open.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the address of a peer that is sending keys which this node has missed.

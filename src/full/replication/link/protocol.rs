@@ -325,7 +325,10 @@ impl LinkProtocol for EventualLinkProtocol {
         Ok(())
     }
 
-    fn on_disconnect(&mut self, _peer_id: Option<NodeId>) {
+    fn on_disconnect(&mut self, peer_id: Option<NodeId>) {
+        if let Some(peer_id) = peer_id {
+            self.manager.cluster.inbound().suspect_half_open(peer_id);
+        }
         if self.link.is_live() {
             metrics::add(&self.manager.counters.links_broken, 1);
         }

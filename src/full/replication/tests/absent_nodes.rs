@@ -211,6 +211,40 @@ fn a_member_is_back_once_it_has_sent_a_copy_on_its_current_connection() {
     assert!(is_awaited_after(&new_socket, false), "it has reconnected");
 }
 
+/// The network has dropped all packets for a while, and this node's link reconnects first. The
+/// member's old connection still looks open. Each member takes its turn, beside one that is fine.
+#[test]
+fn after_a_timeout_a_members_sync_counts_only_once_its_connection_has_shown_life() {
+    let node = TestNode::in_memory();
+    let members = [ABSENT, OTHER].map(|id| Hello { ends_sync: true, ..hello_from(id) });
+    let connections = members.each_ref().map(|member| node.accept_connection(member));
+    for member in &members {
+        node.complete_handshake(member);
+    }
+    assert!(!node.manager.awaits_returning_member());
+
+    for (member, connection) in members.iter().zip(&connections) {
+        node.fail_link(&member.address, ErrorKind::TimedOut);
+        node.complete_handshake(member);
+        assert!(node.manager.awaits_returning_member(), "{}", member.address);
+
+        connection.record_activity();
+        assert!(!node.manager.awaits_returning_member(), "only the other direction had failed");
+    }
+}
+
+#[test]
+fn a_sender_fails_no_flush_that_has_not_waited_for_it() {
+    let node = TestNode::in_memory();
+    let connection = node.accept_connection(&Hello { high_watermark: START, ..hello_from(ABSENT) });
+    node.observe(Event::PortIsClosed, &hello_from(ABSENT));
+
+    node.receive_record(&connection, Some(b"missed"), START_MS);
+
+    assert!(!node.manager.awaits_returning_member());
+    assert_eq!(node.manager.sending_member(), None);
+}
+
 #[test]
 fn a_flush_is_refused_from_the_first_missed_value_until_the_next_handshake() {
     let node = TestNode::beside_returning_member();
