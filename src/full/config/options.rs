@@ -89,7 +89,7 @@ pub struct ConnectOptions {
     #[arg(default_value_t = DEFAULT_PORT, value_parser = parse_remote_port)]
     pub port: u16,
 
-    /// File whose first line is the server's password. Alternatively, set KVSTORE_PASSWORD
+    /// File with the server's password. Alternatively, set KVSTORE_PASSWORD
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 

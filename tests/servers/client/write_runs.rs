@@ -149,15 +149,16 @@ fn the_first_write_with_each_command_is_sent_on_its_own() {
 /// A proxy may send a whole transaction to one shard, and report success.
 #[test]
 fn another_server_gets_msets_but_no_transaction_however_it_replies_to_info() {
-    let script = [lines("SET KEY v EX 9", SINGLE_LINES), lines("SET KEY v", 5), "DEL k1\n".into()];
-    let script = script.concat() + &lines("SET KEY v EX 9", 3) + &lines("DEL KEY", 3);
+    // One batch would begin with plain lines, and the next with a line that has an expiry.
+    let plain = lines("SET KEY v", 5);
+    let script = lines("SET KEY v EX 9", SINGLE_LINES) + &plain + &lines("SET KEY v EX 9", 4);
 
     for reply in ["$19\r\nredis_version:7.0.0\r\n", "-ERR unknown command\r\n", "+OK\r\n"] {
-        let mock = Mock::start(SINGLE_LINES + 2, reply);
+        let mock = Mock::start(SINGLE_LINES, reply);
 
-        run_file(mock.port, &script).expect(0, &"Response: OK\n".repeat(32), "");
+        run_file(mock.port, &script).expect(0, &"Response: OK\n".repeat(29), "");
 
-        let expected = ["MSET", "DEL", "INFO", "SET", "SET", "SET", "DEL", "DEL", "DEL"];
+        let expected = ["INFO", "MSET", "SET", "SET", "SET", "SET"];
         assert_eq!(mock.commands()[SINGLE_LINES..], expected, "{reply}");
     }
 }

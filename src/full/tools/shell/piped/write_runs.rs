@@ -112,7 +112,7 @@ impl WriteRun {
             }
 
             // This line would turn the batch into a transaction.
-            if is_mset && !is_plain(&request) {
+            if is_mset && !fits_into_mset(&request) {
                 if lines.len() >= MSET_LINES_MIN || !is_kvstore() {
                     break;
                 }
@@ -160,7 +160,7 @@ fn asks_for_nothing(item: &InputItem) -> bool {
 }
 
 /// Returns whether a simple write stores a value without an expiry.
-fn is_plain(request: &OwnedRequest) -> bool {
+fn fits_into_mset(request: &OwnedRequest) -> bool {
     matches!(request.as_slice(), [name, _key, _value] if name == b"PUT" || name == b"SET")
 }
 
