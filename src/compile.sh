@@ -4,15 +4,16 @@ CDPATH='' cd "$(dirname "$0")/.." || exit
 program=$1 binary=target/release/$1 stamp=target/$1.built
 case $program in
 kvstore-first) folder=src/first features='' duration="half a minute" ;;
-*) folder=src/full features=full duration="one to three minutes" ;;
+*) folder=src/full features=default duration="one to three minutes" ;;
 esac
 
 # Cargo needs a tenth of a second to find nothing to do, which adds up in a loop of client calls.
 if [ -x "$binary" ] && [ -e "$stamp" ]; then
-    # Cargo goes by modification times, so it misses `mv node.rs.bak node.rs`. Such a file has a new
-    # change time, compared with this script's last build, or with a later one that was run by hand.
-    restored=$(find src Cargo.toml Cargo.lock \
-        -cnewer "$stamp" ! -newer "$stamp" -o -cnewer "$binary" ! -newer "$binary" 2>/dev/null)
+    # Cargo goes by modification times, so it misses `mv node.rs.bak node.rs`. Look for a file that
+    # has changed after a build (-cnewer), but seems older (! -newer). That build may be our last good
+    # one (the stamp), one by hand (the binary), or one that failed (it has still changed target/).
+    restored=$(find src Cargo.toml Cargo.lock -cnewer "$stamp" ! -newer "$stamp" \
+        -o -cnewer "$binary" ! -newer "$binary" -o -cnewer target ! -newer target 2>/dev/null)
     [ -z "$restored" ] || touch -c "$folder/main.rs" "$folder/lib.rs"
     [ -n "$(find src Cargo.toml Cargo.lock -newer "$stamp")" ] || exit 0
 else
@@ -22,7 +23,7 @@ fi
 
 # The stamp gets the time of the build's start, so that an edit during the build causes another.
 mkdir -p target && touch "$stamp.$$" || exit
-trap 'rm -f "$stamp.$$"' EXIT
+trap 'rm -f "$stamp.$$"' EXIT INT
 # rustup installs cargo here, but the directory is not in PATH until the next login.
 PATH=$PATH:$HOME/.cargo/bin
 cargo build --release --bin "$program" --no-default-features --features "$features" \

@@ -10,7 +10,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::run_scripts::run_with_fake_cargo;
-use crate::common::{Output, in_threads, repository, run, shell_quote, wait_until};
+use crate::common::{Output, in_threads, is_like, repository, run, shell_quote, wait_until};
 
 /// Keeps the original in `backup` and in `src.bak`, with an old modification time, and then edits
 /// the program.
@@ -124,6 +124,30 @@ fn a_backup_from_between_two_builds_can_be_moved_back() {
     checkout.run_shell(MOVE_BACK);
 
     checkout.start().expect(0, "edited", COMPILES);
+}
+
+/// The library compiles, but the program does not. So the backup is newer than the binary too.
+#[test]
+fn a_backup_from_before_a_failed_build_can_be_moved_back() {
+    let checkout = Checkout::build_edited();
+    checkout.run_shell("cp src/full/lib.rs backup/lib.rs; sed -i.bak s/TEXT/X/ src/full/lib.rs");
+    checkout.start().expect(101, "", "…TEXT…");
+
+    checkout.run_shell("mv backup/lib.rs src/full/lib.rs");
+
+    checkout.start().expect(0, "edited", COMPILES);
+}
+
+/// With other features, the script would compile the whole library a second time.
+#[test]
+fn the_script_uses_a_build_that_was_run_by_hand() {
+    let checkout = Checkout::build_edited();
+    checkout.run_shell("rm -r target; cargo build --release --target-dir target");
+
+    let output = checkout.start();
+
+    output.expect(0, "edited", "…Finished…");
+    assert!(!is_like(&output.stderr, COMPILES), "{output:?}");
 }
 
 /// The script touches a source to make Cargo build. If each program's build made the other look
