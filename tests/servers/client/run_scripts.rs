@@ -38,26 +38,20 @@ fn the_scripts_work_from_any_folder_and_through_links() {
     assert_eq!(leftover_count, 0, "the scripts have left files in the working directory");
 }
 
-/// The example of the Java project with which kvstore began, followed by a mistake.
+/// `tests/first_store.rs` has the whole example of the Java project, but no terminal.
 #[test]
-fn the_first_store_plays_the_original_example() {
+fn the_first_stores_prompt_goes_on_after_a_mistake_at_a_terminal() {
     const SESSION: &str = "\
 Connected to server at localhost:…
 Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
 > PUT name Dylan
 Response: OK
-> PUT age 25
-Response: OK
+> PUT name
+Error: \"PUT name\" is not a command. Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
+> COPY DELETE name
+Error: \"COPY DELETE name\" is not a command. …
 > GET name
 Value: Dylan
-> GET age
-Value: 25
-> DELETE name
-Response: OK
-> GET name
-Value: NOT_FOUND
-> PUT name
-Commands: PUT <key> <value>, GET <key>, DELETE <key>, QUIT
 > QUIT
 Goodbye!
 ";
@@ -66,7 +60,7 @@ Goodbye!
     let port = free_port();
     let mut server = Terminal::start(&format!("exec {folder}/run_server.sh --first {port}"));
     server.wait_for("Server started");
-    assert_like(&server.shown, "… keeps nothing on disk, and can lose writes.\nServer started…");
+    assert_like(&server.shown, "… keeps nothing on disk, and can lose writes.\n…Server started…");
 
     let mut client = Terminal::start(&format!("exec {folder}/run_client.sh --first {port}"));
     for line in SESSION.lines() {
