@@ -4,7 +4,7 @@
 //! faults that preceded them. The whole transcript is saved in a file. The counter steps also use
 //! the transcript as the history that they check for linearizability.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -12,8 +12,9 @@ use crate::cluster::NodeNumber;
 use crate::network::ConnectionId;
 use crate::verdict::{BrokenPromise, Promise};
 
-/// The most requests and lines of output that a report shows.
-const REQUESTS_SHOWN_MAX: usize = 10;
+/// The most requests and lines of output that a report shows. Step 6 needs this many to follow a
+/// deleted key back to its first write.
+const REQUESTS_SHOWN_MAX: usize = 15;
 /// The most messages about a key that a report shows, not counting the replies that follow them.
 const MESSAGES_SHOWN_MAX: usize = 4;
 /// The most faults and repairs that a report shows.
@@ -215,20 +216,9 @@ impl Transcript {
 
     /// Builds the report for a broken promise, with the last events about these keys as evidence.
     pub fn report(&self, promise: Promise, keys: &[&str], expected: &str) -> BrokenPromise {
-        let mut seen = HashSet::new();
         let mut requests = Vec::new();
         let mut messages = Vec::new();
-        for event in self.events_about(keys).into_iter().rev() {
-            // Keep only the last of a node's repeated events. Otherwise, polling a key would crowd
-            // out the writes that explain its value.
-            let text = match &event.kind {
-                // A store may use a new connection for each repetition.
-                EventKind::PeerMessage(message) => message.line.clone(),
-                other => other.describe(Detail::Shortened),
-            };
-            if !seen.insert((event.node, text)) {
-                continue;
-            }
+        for event in self.events_without_repetitions(keys).into_iter().rev() {
             match event.kind {
                 EventKind::PeerMessage(_) => messages.push(event),
                 _ => requests.push(event),
@@ -242,6 +232,48 @@ impl Transcript {
         let mut evidence = [replies, requests, messages].concat();
         evidence.reverse();
         self.report_events(promise, evidence, expected)
+    }
+
+    /// Like [`Transcript::events_about`], but polling a key does not crowd out the writes that
+    /// explain its value.
+    ///
+    /// Of the events that repeat on a node, this keeps the first, which shows when a value arrived
+    /// or a reply changed. After a fault or a write, it is news again that a node has kept its
+    /// value. The last reply to each request is kept too, because the check may have failed on it.
+    fn events_without_repetitions(&self, keys: &[&str]) -> Vec<Event> {
+        let events = self.events();
+        let mut kept = BTreeSet::new();
+        let mut latest_replies = HashMap::new();
+        let mut last_requests = HashMap::new();
+
+        for (index, event) in events.iter().enumerate() {
+            let (text, reply) = match &event.kind {
+                EventKind::Action(_) => {
+                    latest_replies.clear();
+                    continue;
+                }
+                other if !other.is_relevant_to(keys) => continue,
+                EventKind::Request { request, reply } => {
+                    last_requests.insert((event.node, request), index);
+                    (request, Some(reply))
+                }
+                // A store may use a new connection for each repetition, so compare only the lines.
+                EventKind::PeerMessage(message) => (&message.line, None),
+                EventKind::Note(text) => (text, None),
+            };
+            if latest_replies.insert((event.node, text), reply) == Some(reply) {
+                continue;
+            }
+
+            kept.insert(index);
+            let may_be_write = reply.is_some() && !text.starts_with("GET ");
+            if may_be_write {
+                latest_replies.retain(|(_, earlier), _| !earlier.starts_with("GET "));
+            }
+        }
+
+        kept.extend(last_requests.into_values());
+        kept.into_iter().map(|index| events[index].clone()).collect()
     }
 
     /// Returns the replies that come next after these messages, each on the same connection. A
@@ -327,5 +359,82 @@ pub fn to_text(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) => text.into(),
         Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plays a story with one event on each line, as in `1 GET pet ─► cat`, `1 receives PUT pet` or
+    /// `1 is killed`. The report must show exactly those lines that do not end in `(repeated)`.
+    fn assert_reported(story: &str) {
+        let transcript = Transcript::new();
+        let mut expected = Vec::new();
+
+        for (time, line) in (0..).zip(story.lines().map(str::trim)) {
+            let (node, text) = line.trim_end_matches(" (repeated)").split_once(' ').unwrap();
+            let kind = parse_event(text, time);
+            transcript.push(Event { start: time, end: time, node: node.parse().ok(), kind });
+            if !line.ends_with("(repeated)") {
+                expected.push(time);
+            }
+        }
+
+        let evidence = transcript.report(Promise::CatchUp, &["pet"], "").evidence;
+        let shown: Vec<Micros> = evidence.iter().map(|event| event.start).collect();
+        assert_eq!(shown, expected);
+    }
+
+    fn parse_event(text: &str, connection: ConnectionId) -> EventKind {
+        if let Some((request, reply)) = text.split_once(" ─► ") {
+            EventKind::Request { request: request.into(), reply: reply.into() }
+        } else if let Some(line) = text.strip_prefix("receives ") {
+            let transit = Transit::Request;
+            EventKind::PeerMessage(PeerMessage { connection, transit, line: line.into() })
+        } else {
+            EventKind::Action(text.into())
+        }
+    }
+
+    #[test]
+    fn a_report_shows_where_a_value_has_come_from() {
+        assert_reported(
+            "2 GET pet ─► cat
+             2 GET pet ─► cat (repeated)
+             2 is killed
+             1 DELETE pet ─► OK
+             2 is started
+             1 GET pet ─► NOT_FOUND
+             2 GET pet ─► cat
+             1 GET pet ─► NOT_FOUND (repeated)
+             1 receives COPY PUT pet cat
+             1 GET pet ─► cat
+             1 receives COPY PUT pet cat (repeated)
+             1 GET pet ─► cat (repeated)
+             1 GET pet ─► cat",
+        );
+    }
+
+    #[test]
+    fn a_report_shows_a_stale_read_after_a_write() {
+        assert_reported(
+            "2 GET pet ─► cat
+             1 PUT pet dog ─► OK
+             2 GET pet ─► cat
+             2 GET pet ─► dog",
+        );
+    }
+
+    #[test]
+    fn retries_on_several_nodes_do_not_crowd_out_other_events() {
+        assert_reported(
+            "1 PUT pet cat ─► ERROR
+             2 PUT pet cat ─► ERROR
+             1 PUT pet cat ─► ERROR (repeated)
+             2 PUT pet cat ─► ERROR (repeated)
+             1 PUT pet cat ─► ERROR
+             2 PUT pet cat ─► ERROR",
+        );
     }
 }
