@@ -1,7 +1,7 @@
 //! # Durability: the write-ahead log
 //!
 //! A client sends `PUT name Dylan` and receives `OK`. A moment later, the process is killed or the
-//! machine loses power. A node of the [first store](crate::book::first) would restart empty. A node
+//! machine loses power. A node of the first store would restart empty. A node
 //! with a data directory must still know `name`, no matter when it was interrupted.
 //!
 //! The standard solution is *write-ahead logging*: append every change to a file before

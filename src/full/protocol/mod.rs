@@ -1,6 +1,6 @@
 //! # Protocols: from bytes to commands and back
 //!
-//! The [first store](crate::book::first) reads one request from each line. If a value contains a
+//! The first store reads one request from each line. If a value contains a
 //! line break, the rest of it is executed as the next request, so a user who can choose a value can
 //! run any command. TCP does not help: it delivers a stream of bytes, in pieces that have nothing
 //! to do with requests. Finding where each request ends is called *framing*.

@@ -5,7 +5,7 @@
 //! `GET` reads its key through `lock_for_read`, in `locked_key.rs`.
 //!
 //! One client sets `name` on node A while another deletes it on node B, and each node sends its
-//! write to the other. In the [first store](crate::book::first), the two nodes can then differ
+//! write to the other. In the first store, the two nodes can then differ
 //! forever. Here they must converge, in whatever order the messages arrive. Meanwhile, many threads
 //! use the map, and neither a growing table, a listing nor a snapshot may block all of it.
 //!

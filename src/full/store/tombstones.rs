@@ -1,7 +1,7 @@
 //! Garbage collection of tombstones.
 //!
 //! Node A deletes `name` while node B, which has the old value, is unreachable. In the
-//! [first store](crate::book::first), a delete leaves nothing behind, so B's copy brings the key
+//! first store, a delete leaves nothing behind, so B's copy brings the key
 //! back when B returns. Here the delete leaves a *tombstone*, whose larger version wins against
 //! that copy. Cassandra and Riak do the same.
 //!
