@@ -6,7 +6,8 @@
 //
 // A heal lets one side's writes replace the other's. So an experiment that ends heals only its *own cuts*:
 // those that were made while a step asked for them, with its button or with the scissors. Any other cut is
-// the user's, and stays unless the user agrees.
+// the user's, and stays unless the user agrees. Beside such a cut, the experiment's own cuts stay too,
+// because a node that is connected again would carry the writes around it.
 
 /** How long a step waits for its outcome before it suggests what may have gone wrong. */
 const OUTCOME_TIMEOUT_MS = 8000;
@@ -115,12 +116,18 @@ function switchToExperiment(experiment) {
     return;
   }
 
-  const usersCuts = listEdges().filter(edge => isEdgeCut(edge) && !isOwnCut(edge));
-  const risk = isRaftMode() ? "" : " Where the copies of a key differ, only the last write will survive.";
-  if (usersCuts.length === 0 || confirm(`The experiment begins by healing all cut links.${risk} Go on?`)) {
-    healEdges(usersCuts);
-    openExperiment(experiment);
+  if (hasUsersCut()) {
+    const risk = isRaftMode() ? "" : " Where the copies of a key differ, only the last write will survive.";
+    if (!confirm(`The experiment begins by healing all cut links.${risk} Go on?`)) {
+      return;
+    }
+    healEdges(listEdges().filter(isEdgeCut));
   }
+  openExperiment(experiment);
+}
+
+function hasUsersCut() {
+  return listEdges().some(edge => isEdgeCut(edge) && !isOwnCut(edge));
 }
 
 function isOwnCut(edge) {
@@ -129,7 +136,9 @@ function isOwnCut(edge) {
 
 /** This includes links that look whole, because the polls do not show a cut that is still on its way. */
 function healOwnCuts() {
-  healEdges(listEdges().filter(edge => isOwnCut(edge) && isEdgeChangeable(edge)));
+  if (!hasUsersCut()) {
+    healEdges(listEdges().filter(edge => isOwnCut(edge) && isEdgeChangeable(edge)));
+  }
 }
 
 /** Decides who owns the next cut of each link that is whole. A link that is cut keeps its owner. */
