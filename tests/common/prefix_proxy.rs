@@ -1,10 +1,10 @@
 //! An HTTP proxy that serves a page under a path prefix, as Jupyter or an ingress does.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::thread;
+use std::net::TcpStream;
 
 use super::listen;
+use super::relay::relay;
 
 /// Starts a proxy for the server on `port`, and returns the URL of that server's `/`.
 pub fn serve_under_prefix(port: u16) -> String {
@@ -30,9 +30,6 @@ fn proxy_request(mut client: TcpStream, port: u16) -> io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     write!(server, "{method} /{rest}Connection: close\r\n")?;
 
-    let mut from_client = client.try_clone()?;
-    let mut to_server = server.try_clone()?;
-    thread::spawn(move || io::copy(&mut from_client, &mut to_server));
-    io::copy(&mut server, &mut client)?;
-    client.shutdown(Shutdown::Both)
+    relay(&client, &server, |flow| flow.forward(|_chunk| {}));
+    Ok(())
 }

@@ -201,7 +201,9 @@ fn check_largest_messages(node_count: usize) {
         cluster.wait_until_converged();
 
         let nearly_full = MESSAGE_BYTES_MAX * 9 / 10;
-        minority.iter().all(|&node| proxies[node].link.longest_request_bytes() > nearly_full)
+        minority
+            .iter()
+            .all(|&node| proxies[node].link.traffic.longest_request_bytes() > nearly_full)
     });
 
     let keys = 1;

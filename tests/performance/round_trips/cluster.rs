@@ -86,8 +86,8 @@ impl DelayedCluster {
     pub fn read_costs(&self, target: Target) -> Costs {
         let node = self.node(target);
         let mut costs = Costs::new();
-        costs.insert(Cost::PeerRoundTrips, self.peer_proxy.link.count_round_trips());
-        costs.insert(Cost::ToolRoundTrips, self.tool_proxy.link.count_round_trips());
+        costs.insert(Cost::PeerRoundTrips, self.peer_proxy.link.traffic.count_round_trips() as u64);
+        costs.insert(Cost::ToolRoundTrips, self.tool_proxy.link.traffic.count_round_trips() as u64);
 
         if target == Target::Eventual {
             costs.insert(Cost::Fsyncs, node.connect().info_number("log_fsyncs"));

@@ -343,7 +343,10 @@ fn compare_with_single_lines(port: u16, scripts: Vec<(String, String)>) {
         assert_eq!(actual, expected.replace(&help, ""), "{name}");
     }
 
-    assert!(batched.count_round_trips() < single.count_round_trips(), "there was no batch");
+    assert!(
+        batched.traffic.count_round_trips() < single.traffic.count_round_trips(),
+        "there was no batch"
+    );
 }
 
 /// Returns a script in which each run takes its lines from one of the `line_sets`.

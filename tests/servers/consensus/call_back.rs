@@ -2,13 +2,12 @@
 //!
 //! Each node advertises a [`Firewall`] in front of its port. The test's own connections bypass it.
 
-use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use crate::common::delayed_nodes::Proxy;
+use crate::common::relay::{Flow, relay};
 use crate::common::{
     Node, RawConnection, listen, wait_until, wait_until_not_ready, wait_until_ready,
 };
@@ -228,10 +227,7 @@ impl Firewall {
             drop(state);
 
             let Ok(server) = TcpStream::connect(&target) else { return };
-            thread::scope(|scope| {
-                scope.spawn(|| forward(&server, &client, &shared));
-                forward(&client, &server, &shared);
-            });
+            relay(&client, &server, |flow| forward_unless_dropping(flow, &shared));
         });
         Firewall { address: format!("127.0.0.1:{port}"), state }
     }
@@ -255,18 +251,12 @@ impl Firewall {
     }
 }
 
-/// Copies one direction of a connection, and passes on its end, unless the firewall drops all.
-fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &Mutex<FirewallState>) {
+/// Passes on the bytes of `flow` and its end, unless the firewall drops all.
+fn forward_unless_dropping(flow: Flow, state: &Mutex<FirewallState>) {
     let is_dropping = || state.lock().unwrap().rule == Rule::DropAll;
-    let _ = to.set_nodelay(true);
 
-    let mut buffer = [0; 4096];
-    while let Ok(len @ 1..) = from.read(&mut buffer) {
-        if !is_dropping() && to.write_all(&buffer[..len]).is_err() {
-            break;
-        }
-    }
+    flow.read_chunks(|chunk| if is_dropping() { Ok(()) } else { flow.write(chunk) });
     if !is_dropping() {
-        let _ = to.shutdown(Shutdown::Both);
+        flow.close();
     }
 }

@@ -2,14 +2,13 @@
 //!
 //! All traffic between the nodes passes through relays, which change a byte at random places.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use kvstore::internals::base::Random;
 
+use crate::common::relay::{Flow, relay};
 use crate::common::{
     FAST_ELECTIONS, Node, listen, query, seed_or, wait_for_reply, wait_until, wait_until_ready,
 };
@@ -130,33 +129,18 @@ fn start_relay(node_port: u16, noise: &Arc<Mutex<Noise>>) -> String {
     let noise = Arc::clone(noise);
     let port = listen(move |dialer| {
         let Ok(node) = TcpStream::connect(("127.0.0.1", node_port)) else { return };
-        thread::scope(|scope| {
-            scope.spawn(|| pass_on(&dialer, &node, &noise));
-            pass_on(&node, &dialer, &noise);
-        });
+        relay(&dialer, &node, |flow| forward_with_noise(flow, &noise));
     });
     format!("127.0.0.1:{port}")
 }
 
-/// Copies bytes until either side hangs up, and then closes both.
-fn pass_on(mut from: &TcpStream, mut to: &TcpStream, noise: &Mutex<Noise>) {
-    let _ = to.set_nodelay(true);
-    let mut buffer = [0; BYTES_PER_FLIP as usize];
+fn forward_with_noise(mut flow: Flow, noise: &Mutex<Noise>) {
+    // `disturb` never changes a byte beyond this length.
+    flow.chunk_bytes_max = BYTES_PER_FLIP as usize;
 
-    loop {
-        let len = match from.read(&mut buffer) {
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => break,
-            Ok(len) => len,
-        };
-        if noise.lock().unwrap().disturb(&mut buffer[..len]) {
-            let _ = from.set_read_timeout(Some(SILENCE_MAX));
+    flow.forward(|chunk| {
+        if noise.lock().unwrap().disturb(chunk) {
+            let _ = flow.from.set_read_timeout(Some(SILENCE_MAX));
         }
-        if to.write_all(&buffer[..len]).is_err() {
-            break;
-        }
-    }
-
-    let _ = from.shutdown(Shutdown::Both);
-    let _ = to.shutdown(Shutdown::Both);
+    });
 }

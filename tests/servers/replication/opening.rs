@@ -1,10 +1,9 @@
 //! Nodes prove to each other that they know the password, and never send it.
 
 use std::assert_matches;
-use std::io::{self, BufReader, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::io::{self, BufReader, Read};
+use std::net::TcpStream;
 use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
 
 use kvstore::client::Response;
 use kvstore::command::operation::OpResult;
@@ -13,6 +12,7 @@ use super::fake_peer::{
     FakePeer, NOWHERE, accept_meet, encode_hello, encode_peer_request, format_hello_fields,
     send_reply,
 };
+use crate::common::relay::relay;
 use crate::common::{
     Node, Server, WAIT_TIMEOUT, assert_has, http, listen, query, replication_field,
     start_in_memory, wait_for_peer_row, wait_until,
@@ -185,20 +185,8 @@ fn start_recording_relay(node_port: u16, traffic: &Arc<Mutex<Vec<u8>>>) -> u16 {
     let traffic = Arc::clone(traffic);
     listen(move |dialer| {
         let Ok(node) = TcpStream::connect(("127.0.0.1", node_port)) else { return };
-        thread::scope(|scope| {
-            scope.spawn(|| record(&dialer, &node, &traffic));
-            record(&node, &dialer, &traffic);
+        relay(&dialer, &node, |flow| {
+            flow.forward(|chunk| traffic.lock().unwrap().extend_from_slice(chunk));
         });
     })
-}
-
-fn record(mut from: &TcpStream, mut to: &TcpStream, traffic: &Mutex<Vec<u8>>) {
-    let mut buffer = [0; 4_096];
-    while let Ok(len @ 1..) = from.read(&mut buffer) {
-        traffic.lock().unwrap().extend(&buffer[..len]);
-        if to.write_all(&buffer[..len]).is_err() {
-            break;
-        }
-    }
-    let _ = to.shutdown(Shutdown::Both);
 }

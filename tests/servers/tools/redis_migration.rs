@@ -99,7 +99,7 @@ fn a_redis_that_may_evict_is_read_in_large_batches_while_it_has_room() {
 
     export_from(balancer.port).expect(0, "…", "…exported 300 keys…");
 
-    let round_trips = balancer.count_round_trips();
+    let round_trips = balancer.traffic.count_round_trips();
     assert!(round_trips < ROUND_TRIPS_MAX, "{round_trips} round trips");
 }
 

@@ -13,9 +13,14 @@
 //! The clients of a node share one connection, which is etcd's best: with a connection for each of
 //! 50 clients it does less than half as much.
 
-#[allow(dead_code)]
 #[path = "../../../common/delayed_link.rs"]
 mod delayed_link;
+#[allow(dead_code)]
+#[path = "../../../common/relay.rs"]
+mod relay;
+#[allow(dead_code)]
+#[path = "../../../common/traffic.rs"]
+mod traffic;
 
 use std::error::Error;
 use std::net::TcpListener;
