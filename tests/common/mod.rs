@@ -53,6 +53,7 @@ mod redis;
 pub mod relay;
 pub mod released;
 mod requirements;
+pub mod resp_mock;
 pub mod retry_recipes;
 mod seeds;
 mod server;

@@ -4,7 +4,7 @@
 //! what the client believes. It also checks what a lost connection must never do: change a setting,
 //! repeat a write, or let any part of a transaction take effect. `SEED` selects other sessions.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex};
 
@@ -12,6 +12,7 @@ use kvstore::client::{Client, Response};
 use kvstore::error::Result;
 use kvstore::internals::base::Random;
 
+use crate::common::resp_mock::read_message;
 use crate::common::{RawConnection, Redis, Server, have_redis, listen, pick, require, seed_or};
 
 const SESSION_COUNT: u64 = 8;
@@ -119,14 +120,14 @@ impl Relay {
             let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
             shared.lock().unwrap().current_connection = client.try_clone().ok();
 
-            while let Some(request) = read_message(&mut client) {
+            while let Some(request) = read_message(&client) {
                 let fault = shared.lock().unwrap().next_fault.take();
                 if fault == Some(Fault::BeforeRequestArrives) {
                     break;
                 }
 
                 server.write_all(&request).unwrap();
-                let reply = read_message(&mut server).expect("the server replies");
+                let reply = read_message(&server).expect("the server replies");
                 if fault == Some(Fault::BeforeReplyArrives) || client.write_all(&reply).is_err() {
                     break;
                 }
@@ -147,17 +148,6 @@ impl Relay {
             let _ = connection.shutdown(Shutdown::Both);
         }
     }
-}
-
-/// Reads the bytes of one request or reply. Returns `None` if the connection ends first.
-fn read_message(stream: &mut TcpStream) -> Option<Vec<u8>> {
-    let mut message = Vec::new();
-    let mut buffer = [0; 4096];
-    while Response::read(&mut message.as_slice()).is_err() {
-        let len = stream.read(&mut buffer).ok().filter(|&len| len > 0)?;
-        message.extend_from_slice(&buffer[..len]);
-    }
-    Some(message)
 }
 
 /// The settings of a connection, as the server reports them.

@@ -3,17 +3,18 @@
 //! A [`RefusingProxy`] in front of a real server stands for a node of a cluster: it shares its data
 //! with the other addresses, and refuses the requests that a test chooses.
 
-use std::io::{BufReader, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kvstore::client::{Client, Response};
+use kvstore::client::Client;
 use kvstore::error::Result;
 
-use super::mocks::start_mock;
+use super::mocks::start_mock_for_one_request;
+use crate::common::resp_mock::{Request, encode_reply, format_request, serve_requests};
 use crate::common::{
     LoadBalancer, Output, Server, encode_pipeline, kvstore, listen, never_reply, run,
     start_and_connect,
@@ -30,7 +31,7 @@ const SLOW_REFUSAL_DELAY: Duration = Duration::from_millis(3_100);
 #[test]
 fn a_request_tries_every_address_however_long_the_first_refusal_takes() -> Result<()> {
     let (server, mut connection) = start_and_connect(&[]);
-    let slow = start_mock(|mut stream| {
+    let slow = start_mock_for_one_request(|mut stream| {
         thread::sleep(SLOW_REFUSAL_DELAY);
         let _ = write!(stream, "{NO_LEADER}\r\n");
     });
@@ -211,18 +212,14 @@ fn start_proxy_until_set(server: &Server, fail: fn(TcpStream)) -> String {
             return;
         }
         let Ok(mut server) = Client::connect(&target) else { return };
-        let mut stream = BufReader::new(stream);
 
-        while let Ok(Response::Array(args)) = Response::read(&mut stream) {
-            let args: Vec<Vec<u8>> = args.into_iter().filter_map(Response::value).collect();
-            if args[0] == b"SET" {
-                return fail(stream.into_inner());
+        serve_requests(&stream, |request| {
+            if request[0] == b"SET" {
+                return None;
             }
-
-            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            let reply = encode_reply(&server.request(&args).expect("the server replies"));
-            let _ = stream.get_mut().write_all(reply.as_bytes());
-        }
+            Some(forward(&request, &mut server))
+        });
+        fail(stream);
     });
     format!("127.0.0.1:{port}")
 }
@@ -247,21 +244,15 @@ impl RefusingProxy {
 
         let port = listen(move |stream: TcpStream| {
             let Ok(mut server) = Client::connect(&target) else { return };
-            let mut stream = BufReader::new(stream);
 
-            while let Ok(Response::Array(args)) = Response::read(&mut stream) {
-                let args: Vec<String> = args.iter().map(Response::to_string).collect();
-                let request = args.join(" ");
-
-                let reply = if refused.split('|').any(|beginning| request.starts_with(beginning)) {
+            serve_requests(&stream, |request| {
+                let text = format_request(&request);
+                if refused.split('|').any(|beginning| text.starts_with(beginning)) {
                     shared_count.fetch_add(1, Ordering::SeqCst);
-                    format!("{error}\r\n")
-                } else {
-                    let args: Vec<&[u8]> = args.iter().map(String::as_bytes).collect();
-                    encode_reply(&server.request(&args).expect("the server replies"))
-                };
-                let _ = stream.get_mut().write_all(reply.as_bytes());
-            }
+                    return Some(format!("{error}\r\n").into_bytes());
+                }
+                Some(forward(&request, &mut server))
+            });
         });
         RefusingProxy { port, address: format!("127.0.0.1:{port}"), refusal_count }
     }
@@ -271,16 +262,8 @@ impl RefusingProxy {
     }
 }
 
-fn encode_reply(reply: &Response) -> String {
-    match reply {
-        Response::Simple(status) => format!("+{status}\r\n"),
-        Response::Error(code, message) => format!("-{code} {message}\r\n"),
-        Response::Integer(number) => format!(":{number}\r\n"),
-        Response::Bulk(text) => format!("${}\r\n{}\r\n", text.len(), String::from_utf8_lossy(text)),
-        Response::Array(items) => {
-            let encoded_items: String = items.iter().map(encode_reply).collect();
-            format!("*{}\r\n{encoded_items}", items.len())
-        }
-        _ => "$-1\r\n".to_string(),
-    }
+/// Sends `request` to `server`, and returns the encoded reply.
+fn forward(request: &Request, server: &mut Client) -> Vec<u8> {
+    let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+    encode_reply(&server.request(&args).expect("the server replies"))
 }

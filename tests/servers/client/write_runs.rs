@@ -2,15 +2,15 @@
 //! this store, as transactions. It takes few round trips, and has the same results as its lines
 //! would have one by one. `SEED` selects other random scripts.
 
-use std::io::{BufReader, Write};
+use std::io::Write;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
-use kvstore::client::Response;
 use kvstore::internals::base::Random;
 
 use super::clients::client_command;
+use crate::common::resp_mock::serve_requests;
 use crate::common::{
     ChildGuard, LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, Server, have_redis,
     kvstore, lines_of, listen, pick, require, seed_or, spawn, start_in_memory, temp_file_with,
@@ -454,10 +454,9 @@ impl Mock {
         let special_reply = reply.to_string();
 
         let port = listen(move |stream| {
-            let mut stream = BufReader::new(stream);
-            while let Ok(Response::Array(request)) = Response::read(&mut stream) {
+            serve_requests(&stream, |request| {
                 let mut received = received.lock().unwrap();
-                let name = request[0].to_string();
+                let name = String::from_utf8_lossy(&request[0]).into_owned();
                 let reply = match name.as_str() {
                     _ if received.len() == index => &special_reply,
                     "INFO" => "$17\r\nkvstore_version:1\r\n",
@@ -465,11 +464,8 @@ impl Mock {
                 };
                 received.push(name);
 
-                if reply == HANG_UP {
-                    return;
-                }
-                let _ = stream.get_mut().write_all(reply.as_bytes());
-            }
+                if reply == HANG_UP { None } else { Some(reply) }
+            });
         });
         Mock { port, commands }
     }

@@ -3,13 +3,14 @@
 //! libraries, and a test whose library is missing reports a skip.
 
 use std::ffi::OsStr;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::common::resp_mock::read_message;
 use crate::common::{
     PHPREDIS_PROBE, RaftCluster, Server, WAIT_TIMEOUT, client_script, clients_folder, expect_ok,
     external_tests, have, have_client, have_library, have_module, listen, node_js, python, require,
@@ -274,15 +275,11 @@ fn forward_requests(mut client: TcpStream, server_port: u16, writes: &AtomicUsiz
     const SET: &[u8] = b"\nSET\r";
 
     let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
-    let mut buffer = [0; 64 * 1024];
 
-    while let Ok(request_len) = client.read(&mut buffer)
-        && request_len > 0
-    {
-        let request = &buffer[..request_len];
+    while let Some(request) = read_message(&client) {
         let is_write = request.windows(SET.len()).any(|bytes| bytes.eq_ignore_ascii_case(SET));
-        server.write_all(request).unwrap();
-        let reply_len = server.read(&mut buffer).unwrap();
+        server.write_all(&request).unwrap();
+        let reply = read_message(&server).expect("the server replies");
 
         if is_write {
             let earlier_writes = writes.fetch_add(1, Ordering::SeqCst);
@@ -290,7 +287,7 @@ fn forward_requests(mut client: TcpStream, server_port: u16, writes: &AtomicUsiz
                 return;
             }
         }
-        if client.write_all(&buffer[..reply_len]).is_err() {
+        if client.write_all(&reply).is_err() {
             return;
         }
     }

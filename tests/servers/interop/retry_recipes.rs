@@ -8,12 +8,13 @@
 //! The programs `retry.*` in `tests/common/clients` send the page's requests, and retry as the page
 //! says. A test whose library is missing reports a skip.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::io::{self, ErrorKind, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::thread;
 
+use crate::common::relay::{Direction, Flow, relay};
+use crate::common::resp_mock::read_message;
 use crate::common::retry_recipes::{
     increment_request, lock_request, release_request, write_request,
 };
@@ -117,10 +118,7 @@ impl Scenario<'_> {
             other_request: Mutex::new(Some(other_request.to_string())),
         });
         let shared_proxy = Arc::clone(&proxy);
-        let port = listen(move |client| {
-            // A client may drop its connection at any time, which ends only that connection.
-            let _ = shared_proxy.serve(client);
-        });
+        let port = listen(move |client| shared_proxy.serve(client));
 
         let mut command = with_timeout(&self.library.interpreter);
         command.arg(client_script(self.library.program)).arg(port.to_string());
@@ -147,7 +145,7 @@ impl Scenario<'_> {
 
 /// Forwards everything except the reply to the first `EVAL`.
 ///
-/// Requests and replies are small, so each arrives in a single read.
+/// Requests are small, so each arrives in a single chunk.
 struct FaultyProxy {
     server_port: u16,
     fault: Fault,
@@ -156,37 +154,35 @@ struct FaultyProxy {
 }
 
 impl FaultyProxy {
-    fn serve(&self, mut client: TcpStream) -> io::Result<()> {
-        let mut server = TcpStream::connect(("127.0.0.1", self.server_port))?;
-        let mut from_server = server.try_clone()?;
-        let mut to_client = client.try_clone()?;
-        thread::spawn(move || io::copy(&mut from_server, &mut to_client));
+    fn serve(&self, client: TcpStream) {
+        let Ok(server) = TcpStream::connect(("127.0.0.1", self.server_port)) else { return };
 
-        let result = self.forward_requests(&mut client, &mut server);
-
-        // This ends the thread, whose handle would otherwise keep the client's connection open.
-        server.shutdown(Shutdown::Both)?;
-        result
+        relay(&client, &server, |flow| match flow.direction {
+            Direction::ToServer => self.forward_requests(&flow),
+            Direction::ToClient => flow.forward(|_chunk| {}),
+        });
     }
 
-    fn forward_requests(&self, client: &mut TcpStream, server: &mut TcpStream) -> io::Result<()> {
+    fn forward_requests(&self, flow: &Flow) {
+        let mut client = flow.from;
         let mut late_reply: Option<Vec<u8>> = None;
-        loop {
-            let request = read_message(client)?;
+
+        flow.read_chunks(|request| {
             if let Some(reply) = late_reply.take() {
                 client.write_all(&reply)?;
             }
 
-            let Some(reply) = self.intercept_first_script(&request)? else {
-                server.write_all(&request)?;
-                continue;
+            let Some(reply) = self.intercept_first_script(request)? else {
+                return flow.write(request);
             };
             match self.fault {
-                Fault::BrokenConnection => return Ok(()),
+                Fault::BrokenConnection => return Err(ErrorKind::ConnectionAborted.into()),
                 Fault::Timeout => late_reply = Some(reply),
                 Fault::OutcomeUnknown => client.write_all(b"-ERR outcome unknown\r\n")?,
             }
-        }
+            Ok(())
+        });
+        flow.close();
     }
 
     /// If `request` is the first `EVAL`, executes it and the other client's request, and returns
@@ -202,19 +198,9 @@ impl FaultyProxy {
 
         let mut server = TcpStream::connect(("127.0.0.1", self.server_port))?;
         server.write_all(request)?;
-        let reply = read_message(&mut server)?;
+        let reply = read_message(&server).expect("the server replies");
 
         RawConnection::connect(self.server_port).query(&other_request);
         Ok(Some(reply))
     }
-}
-
-/// Returns the bytes of one read. A closed connection is an error.
-fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut buffer = [0; 64 * 1024];
-    let len = stream.read(&mut buffer)?;
-    if len == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(buffer[..len].to_vec())
 }

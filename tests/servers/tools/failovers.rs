@@ -2,13 +2,12 @@
 //! that were written before. A load balancer stands for an address that moves to another server.
 //! The same holds if a Redis master becomes a replica while the connection stays open.
 
-use std::io::{BufReader, Write};
+use std::io::Write;
 use std::net::TcpStream;
-
-use kvstore::client::Response;
 
 use super::datasets::restore;
 use super::unexpected_replies::{CLOSE, Rule, start_dying_mock, start_mock};
+use crate::common::resp_mock::serve_requests;
 use crate::common::{
     LoadBalancer, Node, Output, RaftCluster, RawConnection, Redis, assert_lacks_message,
     encode_pipeline, have_redis, kvstore, lines_of, listen, require, run, run_client, spawn,
@@ -304,13 +303,10 @@ fn a_restore_survives_the_loss_of_a_peer() {
 
 /// Acts as a node that is cut off from its cluster.
 fn refuse_all_but_info(stream: TcpStream) {
-    let mut stream = BufReader::new(stream);
-
-    while let Ok(Response::Array(args)) = Response::read(&mut stream) {
-        let is_info = args[0].to_string() == "INFO";
-        let reply = if is_info { "$8\r\nrun_id:1\r\n" } else { "-CLUSTERDOWN no leader\r\n" };
-        let _ = stream.get_mut().write_all(reply.as_bytes());
-    }
+    serve_requests(&stream, |request| {
+        let is_info = request[0] == b"INFO";
+        Some(if is_info { "$8\r\nrun_id:1\r\n" } else { "-CLUSTERDOWN no leader\r\n" })
+    });
 }
 
 /// Runs a restore that ends only after the server has stored a key and `event` has returned.

@@ -2,13 +2,14 @@
 //! heals the link to a peer. `/nodes/<id>/…` forwards a request to a peer, and gives the client no
 //! right that it would not have there.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 
 use kvstore::config::KEY_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::requests::{CREDENTIALS, etag_of};
+use crate::common::resp_mock::read_message;
 use crate::common::{
     FAULT_INJECTION, MIB, Node, RawConnection, Server, assert_like, http, listen_on, wait_until,
 };
@@ -233,11 +234,9 @@ fn check_write_without_a_response(pair: &ProxyPair) {
     assert_eq!(pair.forward("GET /keys/k").status, 502);
 }
 
-/// Passes on a short message, which arrives in one piece.
-fn pass_one_message(mut from: &TcpStream, to: &mut TcpStream) {
-    let mut message = [0; 1_024];
-    let len = from.read(&mut message).expect("read a message");
-    to.write_all(&message[..len]).expect("pass it on");
+fn pass_one_message(from: &TcpStream, to: &mut TcpStream) {
+    let message = read_message(from).expect("read a message");
+    to.write_all(&message).expect("pass it on");
 }
 
 /// Two linked nodes with a password. The test reaches `member` through `proxy`.

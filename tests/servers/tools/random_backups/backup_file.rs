@@ -3,12 +3,12 @@
 
 use std::sync::LazyLock;
 
-use kvstore::client::Response;
 use kvstore::internals::protocol::encode_request;
 
 use super::cases::{Key, Stored};
-use super::gateway::{Request, parse_number};
+use super::gateway::parse_number;
 use crate::common::MIB;
+use crate::common::resp_mock::read_request;
 
 /// A block ends as soon as it reaches either of these sizes.
 const BLOCK_REQUESTS_MAX: usize = 100;
@@ -116,11 +116,6 @@ pub fn check_blocks(mut bytes: &[u8]) -> Result<(), String> {
             block_bytes = 0;
         }
     }
-}
-
-fn read_request(bytes: &mut &[u8]) -> Option<Request> {
-    let Ok(Response::Array(args)) = Response::read(bytes) else { return None };
-    args.into_iter().map(Response::value).collect()
 }
 
 /// Returns the CRC-32 of some data followed by `bytes`, given the `checksum` of that data.

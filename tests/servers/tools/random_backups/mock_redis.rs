@@ -13,8 +13,9 @@ use kvstore::internals::base::Random;
 use super::cases::{Contents, Key, ServerKind, Stored, make_partial_copy};
 use super::faults::Fault;
 use super::gateway::{
-    EXTRA_NODE, NODE_COUNT, Request, Servers, Session, error_reply, ok_reply, parse_number,
+    EXTRA_NODE, NODE_COUNT, Servers, Session, error_reply, ok_reply, parse_number,
 };
+use crate::common::resp_mock::Request;
 
 /// Slots move in ranges of this size.
 const SLOTS_PER_RANGE: usize = 2_048;

@@ -10,8 +10,9 @@ use kvstore::internals::protocol::encode_request;
 
 use super::cases::{Contents, PAGE_KEYS, Stored, make_partial_copy};
 use super::faults::Fault;
-use super::gateway::{Request, Servers, Session, ok_reply, parse_number};
+use super::gateway::{Servers, Session, ok_reply, parse_number};
 use crate::common::delayed_nodes::start_behind_proxies;
+use crate::common::resp_mock::Request;
 use crate::common::{FAULT_INJECTION, Node, replication_field, split_byte_args, wait_until};
 use crate::tools::redis_cluster::{RedisMaster, wait_until_formed};
 
