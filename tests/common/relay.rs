@@ -53,13 +53,16 @@ impl<'a> Flow<'a> {
         Flow { direction, from, to, chunk_bytes_max: DEFAULT_CHUNK_BYTES_MAX }
     }
 
-    /// Passes on each chunk after `before_write` has seen it, and in the end closes the connection.
+    /// Passes on each chunk after `before_write` has seen it. In the end, closes both connections.
     pub fn forward(&self, mut before_write: impl FnMut(&mut [u8])) {
         self.read_chunks(|chunk| {
             before_write(chunk);
             self.write(chunk)
         });
         self.close();
+
+        // If the receiver has died, the opposite flow must not pass on the rest of its backlog.
+        let _ = self.from.shutdown(Shutdown::Both);
     }
 
     /// Calls `handle` with each chunk, until the sender closes, or a read or `handle` fails.

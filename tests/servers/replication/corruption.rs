@@ -135,7 +135,7 @@ fn start_relay(node_port: u16, noise: &Arc<Mutex<Noise>>) -> String {
 }
 
 fn forward_with_noise(mut flow: Flow, noise: &Mutex<Noise>) {
-    // `disturb` never changes a byte beyond this length.
+    // `disturb` would never change the later bytes of a longer chunk.
     flow.chunk_bytes_max = BYTES_PER_FLIP as usize;
 
     flow.forward(|chunk| {
