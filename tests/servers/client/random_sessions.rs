@@ -81,10 +81,10 @@ fn run_sessions(port: u16) {
         observer.check(&format!("SELECT {database}; SET database {database} -> +OK; +OK"));
     }
 
-    let relay = Relay::start(port);
+    let proxy = LockstepProxy::start(port);
     let first_seed = seed_or(0);
     for seed in first_seed..first_seed + SESSION_COUNT {
-        let mut session = TestSession::start(seed, &relay, &mut observer);
+        let mut session = TestSession::start(seed, &proxy, &mut observer);
         for _ in 0..STEPS_PER_SESSION {
             session.run_step();
         }
@@ -100,20 +100,20 @@ enum Fault {
 }
 
 /// A proxy that passes on one request at a time, and breaks the connection when it is told to.
-struct Relay {
+struct LockstepProxy {
     port: u16,
-    state: Arc<Mutex<RelayState>>,
+    state: Arc<Mutex<ProxyState>>,
 }
 
 #[derive(Default)]
-struct RelayState {
+struct ProxyState {
     current_connection: Option<TcpStream>,
     next_fault: Option<Fault>,
 }
 
-impl Relay {
-    fn start(server_port: u16) -> Relay {
-        let state = Arc::new(Mutex::new(RelayState::default()));
+impl LockstepProxy {
+    fn start(server_port: u16) -> LockstepProxy {
+        let state = Arc::new(Mutex::new(ProxyState::default()));
         let shared = Arc::clone(&state);
 
         let port = listen(move |mut client| {
@@ -134,7 +134,7 @@ impl Relay {
             }
             let _ = client.shutdown(Shutdown::Both);
         });
-        Relay { port, state }
+        LockstepProxy { port, state }
     }
 
     /// Sets what happens to the next request.
@@ -168,7 +168,7 @@ struct UserTransaction {
 struct TestSession<'a> {
     random: Random,
     client: Client,
-    relay: &'a Relay,
+    proxy: &'a LockstepProxy,
     observer: &'a mut RawConnection,
     settings: ServerSettings,
     transaction: Option<UserTransaction>,
@@ -179,16 +179,20 @@ struct TestSession<'a> {
 }
 
 impl<'a> TestSession<'a> {
-    fn start(seed: u64, relay: &'a Relay, observer: &'a mut RawConnection) -> TestSession<'a> {
+    fn start(
+        seed: u64,
+        proxy: &'a LockstepProxy,
+        observer: &'a mut RawConnection,
+    ) -> TestSession<'a> {
         // With two addresses, the client may fail over. Both lead to the same server.
-        let address = format!("127.0.0.1:{}", relay.port);
+        let address = format!("127.0.0.1:{}", proxy.port);
         let mut client = Client::builder().addresses([&address, &address]).connect().unwrap();
         client.command(["HELLO", "2", "AUTH", "default", PASSWORD]).unwrap();
 
         TestSession {
             random: Random(seed),
             client,
-            relay,
+            proxy,
             observer,
             settings: ServerSettings { database: 0, protocol: 2 },
             transaction: None,
@@ -207,9 +211,9 @@ impl<'a> TestSession<'a> {
         }
 
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-        self.relay.inject(fault);
+        self.proxy.inject(fault);
         let result = self.client.request(&args);
-        self.relay.inject(None);
+        self.proxy.inject(None);
         let outcome = result.as_ref().map(Response::to_string);
         self.history += &format!("{request} with fault {fault:?}: {outcome:?}\n");
 
