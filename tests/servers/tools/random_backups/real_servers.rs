@@ -13,7 +13,9 @@ use super::faults::Fault;
 use super::gateway::{Servers, Session, ok_reply, parse_number};
 use crate::common::delayed_nodes::start_behind_proxies;
 use crate::common::resp_mock::Request;
-use crate::common::{FAULT_INJECTION, Node, replication_field, split_byte_args, wait_until};
+use crate::common::{
+    FAULT_INJECTION, Node, replication_field, split_byte_args, wait_for_field, wait_until,
+};
 use crate::tools::redis_cluster::{RedisMaster, wait_until_formed};
 
 /// A connection to a real server. Unlike the library's client, it never retries or reconnects.
@@ -109,6 +111,10 @@ impl PartitionedStore {
         let mut nodes = [(); 2].map(|()| Node::memory().with(&[FAULT_INJECTION]));
         start_behind_proxies(&mut nodes, Self::ROUND_TRIP_TIME);
         wait_until_synced(&nodes[0]);
+
+        // The tools also wait for a node that has just started, which would hide whether they wait
+        // for the member.
+        wait_for_field(&nodes[0], "awaits_former_peers", "0");
 
         let first_half = make_partial_copy(contents);
         let mut second_half = contents.clone();
