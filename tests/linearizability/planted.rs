@@ -78,7 +78,7 @@ fn assert_detected_by_both_algorithms(anomaly: &[Event]) {
 
 #[test]
 #[ignore = "measures the speed of the checker"]
-fn large_histories_are_checked_in_seconds_in_ci() {
+fn large_histories_are_checked_in_seconds() {
     let with_deletes = Workload { mix: OperationMix::WithDeletes, ..LARGE };
     let with_conditions = Workload { mix: OperationMix::WithConditionalWrites, ..LARGE };
 

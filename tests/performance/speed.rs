@@ -25,7 +25,7 @@ const SAMPLE_COUNT: usize = 11;
 /// measured with it. An independent tool would not make the same mistake.
 #[test]
 #[ignore = "takes half a minute of both processors"]
-fn the_bench_agrees_with_redis_benchmark() {
+fn the_bench_agrees_with_redis_benchmark_full_size() {
     require!(have("redis-benchmark", "redis-tools"));
     const RATIO_MIN: f64 = 0.5;
     let _alone = lock_measurements();
@@ -54,7 +54,7 @@ fn the_bench_agrees_with_redis_benchmark() {
 /// An `MSET` is atomic, so it locks the shards of all its keys at once, and other clients wait.
 #[test]
 #[ignore = "takes half a minute"]
-fn measure_the_stall_during_an_atomic_mset() {
+fn measure_the_stall_during_an_atomic_mset_full_size() {
     let _alone = lock_measurements();
 
     for key_count in [1_000, 10_000, 100_000, 500_000] {

@@ -6,8 +6,8 @@
 //!
 //! A folder or a file can be run alone: `cargo test --test servers server::limits::`.
 //!
-//! A test whose name ends in `_in_ci` is too slow for `cargo test`, so `.ci/run release` runs it
-//! with an optimized build. `.ci/run everything` runs all ignored tests.
+//! An ignored test is too slow for `cargo test`, or needs another program. `.ci/run release` runs
+//! it with an optimized build, unless its name ends in `_full_size` or a slow step has its module.
 
 mod client;
 mod commands;

@@ -20,7 +20,7 @@ const LARGE_VALUE: &[u8] = &[b'v'; 100_000];
 
 test_cases! {
     a_thousand_idle_connections_are_held_while_others_are_served => check_idle_connections(1_000);
-    #[ignore = "full size: 10,000 connections"]
+    #[ignore = "opens 10,000 connections"]
     ten_thousand_idle_connections_are_held_while_others_are_served =>
         check_idle_connections(10_000);
 }

@@ -79,7 +79,7 @@ fn raft_mode_stays_within_its_budgets() {
 
 #[test]
 #[ignore = "writes 320 MiB"]
-fn slow_jobs_stay_within_their_budgets_in_ci() {
+fn slow_jobs_stay_within_their_budgets() {
     check_budgets(DelayedCluster::start_raft(), |_, job| job.is_slow());
 }
 

@@ -131,7 +131,7 @@ fn a_delete_of_several_keys_also_removes_those_that_have_not_arrived() {
 /// A transaction holds at most 64 MiB. Each of these two requests is larger than that.
 #[test]
 #[ignore = "sends requests of many megabytes"]
-fn a_request_that_is_too_large_for_a_transaction_still_succeeds_in_ci() {
+fn a_request_that_is_too_large_for_a_transaction_still_succeeds() {
     let (_server, mut connection) = start_and_connect(&[]);
 
     let value = vec![b'v'; 40 * MIB];

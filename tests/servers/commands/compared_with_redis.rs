@@ -60,7 +60,7 @@ test_cases! {
     #[ignore = "compares with a real Redis"]
     replies_match_redis => check_random_sequences(1_000);
     #[ignore = "full size"]
-    replies_match_redis_in_100_000_sequences => check_random_sequences(100_000);
+    replies_match_redis_in_100_000_sequences_full_size => check_random_sequences(100_000);
 }
 
 /// The commands come from the server's own table, so a new command is compared without being listed

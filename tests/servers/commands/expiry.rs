@@ -155,7 +155,7 @@ fn one_expiring_value_does_not_cost_an_export_a_round_trip_per_key() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn memory_is_freed_when_many_values_expire_at_once_in_ci() {
+fn memory_is_freed_when_many_values_expire_at_once() {
     const KEY_COUNT: usize = 100_000;
     const TIME_TO_LIVE: Duration = Duration::from_secs(4);
     const REMOVAL_SECS_MAX: u64 = 15;
@@ -175,7 +175,7 @@ fn memory_is_freed_when_many_values_expire_at_once_in_ci() {
 
 #[test]
 #[ignore = "full size: a million values, several times"]
-fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory() {
+fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory_full_size() {
     // Other work on the machine delays any request by milliseconds now and then.
     const NOISE: Duration = Duration::from_millis(10);
     // A tenth of the 140 MB that the values take.

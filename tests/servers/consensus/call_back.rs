@@ -95,7 +95,7 @@ fn if_all_ports_are_blocked_the_leader_keeps_serving_and_the_followers_are_not_r
 /// A handshake then takes longer than the time between two calls.
 #[test]
 #[ignore = "takes 30 s, because the links have to time out"]
-fn a_silent_block_on_slow_links_fails_no_write_at_the_leader_in_ci() {
+fn a_silent_block_on_slow_links_fails_no_write_at_the_leader() {
     let cluster = Cluster::start(Some(PASSWORD), Duration::from_millis(300));
     let term = cluster.term();
     let mut writer = cluster.leader.connect();

@@ -162,7 +162,7 @@ fn the_only_voter_does_not_wait_for_a_dead_seed_when_it_stops() {
 /// The remaining member has no keys yet, but it accepts writes, so the other node must not.
 #[test]
 #[ignore = "takes two seconds"]
-fn the_last_member_of_an_empty_cluster_keeps_its_seed_from_leading_another_in_ci() {
+fn the_last_member_of_an_empty_cluster_keeps_its_seed_from_leading_another() {
     let mut cluster = RaftCluster::start(2, &[FAST_ELECTIONS]);
     remove_member(&cluster[1], &cluster[0].address());
 

@@ -26,7 +26,7 @@ fn all_nodes_killed_at_once_lose_nothing_that_was_acknowledged() {
 
 #[test]
 #[ignore = "full size: a minute"]
-fn all_nodes_killed_at_once_30_times_lose_nothing() {
+fn all_nodes_killed_at_once_30_times_lose_nothing_full_size() {
     check_killing_all_nodes(30, &[FAST_ELECTIONS]);
 }
 
@@ -54,7 +54,7 @@ fn every_fsync_policy_works_and_weaker_ones_warn() {
 /// log must hold all that a restart needs.
 #[test]
 #[ignore = "writes 450 MB"]
-fn compaction_under_load_keeps_the_log_short_and_the_data_intact_in_ci() {
+fn compaction_under_load_keeps_the_log_short_and_the_data_intact() {
     const KEYS: u8 = 5;
     // At 1 MiB each, this is more than twice the size at which a log is compacted.
     const WRITES: u8 = 150;

@@ -47,7 +47,7 @@ fn every_node_accepts_every_command_and_reads_see_earlier_writes() {
 /// value to the writes that it has already collected, the message could exceed the size limit.
 #[test]
 #[ignore = "sends 64 MiB"]
-fn a_follower_accepts_the_largest_value_within_a_pipeline_in_ci() {
+fn a_follower_accepts_the_largest_value_within_a_pipeline() {
     let cluster = RaftCluster::start_patient(2, WAIT_TIMEOUT);
     let follower = &cluster[cluster.follower()];
     let largest_value = vec![b'x'; VALUE_BYTES_MAX];

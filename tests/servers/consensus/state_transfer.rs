@@ -27,13 +27,13 @@ const WRITERS: usize = 4;
 /// changes would then cost as much as an empty one.
 #[test]
 #[ignore = "writes 80 MiB"]
-fn a_node_that_was_offline_receives_only_changed_keys_in_ci() {
+fn a_node_that_was_offline_receives_only_changed_keys() {
     check_return_after_absence(20_000);
 }
 
 #[test]
 #[ignore = "full size: a million keys"]
-fn a_node_that_was_offline_receives_only_changed_keys_out_of_a_million() {
+fn a_node_that_was_offline_receives_only_changed_keys_out_of_a_million_full_size() {
     check_return_after_absence(1_000_000);
 }
 
@@ -41,7 +41,7 @@ fn a_node_that_was_offline_receives_only_changed_keys_out_of_a_million() {
 /// would need another transfer after each one, and would never catch up.
 #[test]
 #[ignore = "writes 100 MiB"]
-fn an_empty_node_joins_under_writes_in_ci() {
+fn an_empty_node_joins_under_writes() {
     let mut cluster = RaftCluster::start(3, &OPTIONS);
     let join = Join { key_count: 20_000, write_bytes_per_second: 2_000_000, seconds_max: 70 };
 
@@ -50,7 +50,7 @@ fn an_empty_node_joins_under_writes_in_ci() {
 
 #[test]
 #[ignore = "full size: 400,000 keys of 1 KB"]
-fn an_empty_node_joins_under_writes_at_full_speed() {
+fn an_empty_node_joins_under_writes_at_full_speed_full_size() {
     let mut cluster = RaftCluster::start(3, &OPTIONS);
     let join = Join { key_count: 400_000, write_bytes_per_second: u64::MAX, seconds_max: 260 };
 
@@ -60,7 +60,7 @@ fn an_empty_node_joins_under_writes_at_full_speed() {
 /// A transfer that takes long must not be mistaken for a dead link, and be cut off again and again.
 #[test]
 #[ignore = "full size: 40 MB at 1 MB/s, longer than the pause between two HELLOs"]
-fn a_node_on_a_slow_link_catches_up_while_writes_use_half_its_bandwidth() {
+fn a_node_on_a_slow_link_catches_up_while_writes_use_half_its_bandwidth_full_size() {
     const LINK_BYTES_PER_SECOND: u64 = 1_000_000;
 
     // Once the new node is a voter, each write has to wait for the slow link.
@@ -80,7 +80,7 @@ fn a_node_on_a_slow_link_catches_up_while_writes_use_half_its_bandwidth() {
 /// If a transfer started over after each broken connection, it might never finish on a bad network.
 #[test]
 #[ignore = "waits for a slow path"]
-fn an_interrupted_transfer_resumes_with_the_remaining_differences_in_ci() {
+fn an_interrupted_transfer_resumes_with_the_remaining_differences() {
     const DATA_BYTES: u64 = 5_000_000;
     const LINK_BYTES_PER_SECOND: u64 = 1_000_000;
     const INTERRUPT_AFTER_BYTES: u64 = DATA_BYTES * 6 / 10;
@@ -109,7 +109,7 @@ fn an_interrupted_transfer_resumes_with_the_remaining_differences_in_ci() {
 /// that batch as too long. Every attempt would build the same batch again.
 #[test]
 #[ignore = "sends 64 MiB"]
-fn a_node_joins_a_store_with_the_largest_value_among_small_ones_in_ci() {
+fn a_node_joins_a_store_with_the_largest_value_among_small_ones() {
     let mut cluster = RaftCluster::start(1, &[ELECTION_TIMEOUT, PATIENT_REQUESTS]);
     let small_count = put_small_values_before(&cluster[0], "largest");
     client(&cluster[0]).put("largest", vec![b'v'; VALUE_BYTES_MAX]).unwrap();

@@ -53,7 +53,7 @@ fn compaction_loses_nothing_while_clients_write() {
 }
 
 #[test]
-#[ignore = "full size: 50 clients"]
+#[ignore = "runs 50 clients"]
 fn compaction_loses_nothing_while_50_clients_write() {
     check_compaction_under_load(CompactionLoad { clients: 50, writes_per_client: 1_000 });
 }

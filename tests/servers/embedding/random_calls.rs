@@ -41,7 +41,7 @@ fn a_call_fails_or_lasts_at_a_raft_follower() {
 
 #[test]
 #[ignore = "stores values of 64 MiB"]
-fn a_call_with_a_large_value_fails_or_lasts_in_ci() {
+fn a_call_with_a_large_value_fails_or_lasts() {
     for setup in [Setup::LoneOnDisk, Setup::EventualPair, Setup::RaftLeader, Setup::RaftFollower] {
         let mut trial = Trial::start(setup);
         trial.call_with_values_beyond_the_limit();

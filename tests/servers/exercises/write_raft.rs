@@ -291,7 +291,7 @@ fn an_eager_follower_and_a_lazy_leader_pass_the_stages_with_a_log() {
 
 #[test]
 #[ignore = "compiles a simulation"]
-fn a_solution_in_an_earlier_copy_still_passes_in_ci() {
+fn a_solution_in_an_earlier_copy_still_passes() {
     let learner = Learner::start();
     fs::write(learner.copy_path(), include_str!("earlier-copy.txt")).unwrap();
 
@@ -301,7 +301,7 @@ fn a_solution_in_an_earlier_copy_still_passes_in_ci() {
 
 #[test]
 #[ignore = "compiles three simulations"]
-fn mistakes_that_three_nodes_cannot_show_are_found_in_the_first_stage_in_ci() {
+fn mistakes_that_three_nodes_cannot_show_are_found_in_the_first_stage() {
     let marks_any_peer =
         "if let Some(any) = self.peers.iter_mut().find(|peer| !peer.vote_granted) {
             any.vote_granted = true;
@@ -324,7 +324,7 @@ fn mistakes_that_three_nodes_cannot_show_are_found_in_the_first_stage_in_ci() {
 /// `mistakes.rs` has the new leader that keeps its match indexes.
 #[test]
 #[ignore = "compiles four simulations"]
-fn a_story_ends_at_the_event_that_breaks_a_rule_of_figure_2_in_ci() {
+fn a_story_ends_at_the_event_that_breaks_a_rule_of_figure_2() {
     let ignores_later_term = ("self.become_follower(reply.term, None);", "");
     let forgets_term =
         ("self.set_hard_state(term, None);", "self.term = term; self.voted_for = None;");
@@ -371,7 +371,7 @@ fn a_follower_that_overlooks_a_conflict_fails_at_its_reply() {
 
 #[test]
 #[ignore = "compiles two simulations"]
-fn a_panic_in_a_given_helper_names_the_learners_line_in_ci() {
+fn a_panic_in_a_given_helper_names_the_learners_line() {
     let mistakes = [
         (
             "if !self.contains(prev_log) {",
@@ -391,7 +391,7 @@ fn a_panic_in_a_given_helper_names_the_learners_line_in_ci() {
 /// A story about progress is the hardest case, because it leaves out most of the calm period.
 #[test]
 #[ignore = "compiles a simulation"]
-fn a_learners_own_output_appears_once_for_each_event_of_the_story_in_ci() {
+fn a_learners_own_output_appears_once_for_each_event_of_the_story() {
     let prints_and_never_commits =
         ("leader_commit: self.commit_index", "leader_commit: { println!(\"built\"); 0 }");
     let learner = Learner::solve_with_mistake(prints_and_never_commits);
@@ -406,7 +406,7 @@ fn a_learners_own_output_appears_once_for_each_event_of_the_story_in_ci() {
 
 #[test]
 #[ignore = "compiles three simulations"]
-fn a_run_with_fewer_seeds_says_so_in_ci() {
+fn a_run_with_fewer_seeds_says_so() {
     let learner = Learner::solve(&read_book_file("third.rs"));
     let run_with = |variable, value| run(learner.script().arg("1").env(variable, value), "");
 

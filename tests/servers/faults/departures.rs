@@ -37,7 +37,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(5);
 
 #[test]
 #[ignore = "stops and removes nodes of several clusters"]
-fn a_node_that_leaves_puts_no_write_in_doubt_in_ci() {
+fn a_node_that_leaves_puts_no_write_in_doubt() {
     let seeds = if std::env::var_os("SEED").is_some() { vec![seed_or(0)] } else { SEEDS.to_vec() };
     for seed in seeds {
         run_departures(seed);

@@ -131,7 +131,7 @@ fn a_graceful_stop_of_the_leader_loses_nothing_and_stalls_no_client() {
 /// change of leader must neither repeat one of those, nor revive one that was reported as failed.
 #[test]
 #[ignore = "writes hundreds of megabytes"]
-fn histories_are_linearizable_while_full_leaders_are_replaced_in_ci() {
+fn histories_are_linearizable_while_full_leaders_are_replaced() {
     // Together, they have about twice the budget of 8 MiB in flight.
     const FILLERS: usize = 9;
 

@@ -28,7 +28,7 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 /// up after it has been replaced, and would serve stale reads if it trusted its own store.
 #[test]
 #[ignore = "takes long, as each fault lasts"]
-fn histories_are_linearizable_through_one_fault_of_each_kind_in_ci() {
+fn histories_are_linearizable_through_one_fault_of_each_kind() {
     const SEED: u64 = 1;
     // More than two election timeouts, so that the other nodes have time to replace the leader.
     const FAULT_DURATION: Duration = Duration::from_millis(700);
@@ -53,7 +53,7 @@ fn histories_are_linearizable_through_one_minute_of_faults() {
 
 #[test]
 #[ignore = "full size: ten minutes, on three and on five nodes"]
-fn histories_are_linearizable_through_ten_minutes_of_faults() {
+fn histories_are_linearizable_through_ten_minutes_of_faults_full_size() {
     for seed in 0..10 {
         check_one_minute_of_random_outages(seed);
     }

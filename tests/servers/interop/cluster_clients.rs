@@ -52,7 +52,7 @@ fn redis_py_leaves_a_node_whose_disk_is_full() {
 /// creates a new client from another node.
 #[test]
 #[ignore = "starts four clusters"]
-fn the_redis_crate_in_ci() {
+fn the_redis_crate() {
     for version in [ProtocolVersion::RESP2, ProtocolVersion::RESP3] {
         // In eventual mode, the nodes share the keys.
         let [first, mut second, third] = start_in_memory(CLUSTER_MODE);

@@ -146,7 +146,7 @@ fn the_documented_check_sends_all_clients_to_the_leader() {
 /// The followers are not ready during a handover. Each stop has a chance that a check sees that.
 #[test]
 #[ignore = "drives a program that a base system lacks"]
-fn a_graceful_stop_of_the_leader_cuts_no_client_of_a_follower_in_ci() {
+fn a_graceful_stop_of_the_leader_cuts_no_client_of_a_follower() {
     const STOPS: usize = 6;
 
     require!(have("haproxy", "haproxy"));

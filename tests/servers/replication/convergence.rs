@@ -238,7 +238,7 @@ fn a_full_store_refuses_writes_and_nothing_else() {
 /// can never send to B. The same goes for a batch that has small values beside the largest one.
 #[test]
 #[ignore = "sends 64 MiB twice"]
-fn the_largest_value_replicates_among_small_ones_in_ci() {
+fn the_largest_value_replicates_among_small_ones() {
     let [a, b] = start_in_memory(&[]);
     let key = "k".repeat(KEY_BYTES_MAX);
     let small_count = put_small_values_before(&a, &key);

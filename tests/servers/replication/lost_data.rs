@@ -65,7 +65,7 @@ fn in_both_modes_the_report_first_leads_back_to_a_directory_that_was_not_mounted
 /// The dialer may have been a leftover of a cluster that nobody needs any more.
 #[test]
 #[ignore = "waits for ten seconds of silence"]
-fn the_wait_ends_with_the_dials_but_the_warning_stays_in_ci() {
+fn the_wait_ends_with_the_dials_but_the_warning_stays() {
     let [a, mut b] = lose_first_directory();
 
     b.kill();

@@ -57,7 +57,7 @@ fn a_restart_with_a_clients_write_does_not_end_the_wait_for_a_seed() {
 /// while A is down again in the middle of the copy.
 #[test]
 #[ignore = "waits for a warning and for a slow path"]
-fn a_node_is_not_ready_during_the_copy_from_a_late_seed_in_ci() {
+fn a_node_is_not_ready_during_the_copy_from_a_late_seed() {
     const KEYS: usize = 8_000;
     const BYTES_PER_SECOND_TO_B: u64 = 1_000_000;
 

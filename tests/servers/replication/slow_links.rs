@@ -28,7 +28,7 @@ fn a_batch_that_takes_longer_than_the_reply_timeout_does_not_break_the_link() {
 /// slow transfer would be interrupted again and again.
 #[test]
 #[ignore = "waits for a slow path"]
-fn a_node_that_replaced_another_at_its_address_gets_everything_in_ci() {
+fn a_node_that_replaced_another_at_its_address_gets_everything() {
     const KEYS: usize = 2_000;
     const VALUE_BYTES: usize = 1_000;
     const BYTES_PER_SECOND_TO_B: u64 = 400_000;
@@ -86,7 +86,7 @@ fn two_nodes_with_failing_disks_redial_rarely_and_log_it_once() {
 /// full batch at each attempt, it would waste megabytes every few seconds.
 #[test]
 #[ignore = "waits for seven seconds"]
-fn refused_records_are_not_resent_continuously_in_ci() {
+fn refused_records_are_not_resent_continuously() {
     const KEYS: usize = 2_000;
     const VALUE_BYTES: usize = 1_000;
     // More than A's limit of 10 s, and less than B's default limit of 60 s.
@@ -118,7 +118,7 @@ fn refused_records_are_not_resent_continuously_in_ci() {
 /// stay full forever.
 #[test]
 #[ignore = "fills two disks of 24 MiB"]
-fn deletes_at_one_full_node_free_memory_on_all_in_ci() {
+fn deletes_at_one_full_node_free_memory_on_all() {
     const DISK_MIB: u32 = 24;
 
     let Some(disk_of_a) = Tmpfs::mount(DISK_MIB) else { return };

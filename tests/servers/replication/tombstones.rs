@@ -107,7 +107,7 @@ fn tombstones_are_collected_even_if_a_seed_never_starts() {
 /// A client deletes keys on B. A and C receive the tombstones, and must drop them as well.
 #[test]
 #[ignore = "needs an optimized build"]
-fn deletes_free_memory_on_every_node_in_ci() {
+fn deletes_free_memory_on_every_node() {
     const KEYS: usize = 50_000;
     const DELETED_KEYS: usize = 25_000;
 
@@ -124,7 +124,7 @@ fn deletes_free_memory_on_every_node_in_ci() {
 test_cases! {
     /// Six seconds of writes would not fit into 4 MiB if their tombstones were kept.
     #[ignore = "needs an optimized build"]
-    a_cache_refuses_no_write_in_ci =>
+    a_cache_refuses_no_write =>
         check_cache_refuses_no_write::<2>(4 * MIB, Duration::from_secs(6)),
         check_cache_refuses_no_write::<3>(4 * MIB, Duration::from_secs(6));
 
@@ -150,7 +150,7 @@ fn check_cache_refuses_no_write<const NODES: usize>(memory_bytes: usize, duratio
 
 test_cases! {
     #[ignore = "needs an optimized build"]
-    full_nodes_can_be_refilled_after_flushall_in_ci =>
+    full_nodes_can_be_refilled_after_flushall =>
         check_refill_after_flushall::<2>(50_000),
         check_refill_after_flushall::<3>(50_000);
 
@@ -197,7 +197,7 @@ fn a_large_burst_of_values_that_expire_frees_its_memory() {
 /// tombstones too, but if A refused it for that reason, the operator could not delete the data.
 #[test]
 #[ignore = "waits 20 seconds until a lost peer counts as holding tombstones"]
-fn flushall_works_while_tombstones_fill_the_memory_in_ci() {
+fn flushall_works_while_tombstones_fill_the_memory() {
     let [a, mut b] = start_in_memory(&["--max-memory=1000"]);
     replicate(&a, "SET name Dylan", &b);
     wait_until_ready(&a);
@@ -221,7 +221,7 @@ fn flushall_works_while_tombstones_fill_the_memory_in_ci() {
 /// Unless B drops them again first, anti-entropy sends them all to A.
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_restarted_node_does_not_exchange_collected_tombstones_in_ci() {
+fn a_restarted_node_does_not_exchange_collected_tombstones() {
     const KEYS: usize = 50_000;
     // The digests of all buckets may travel in both directions, which takes 1.1 MB. With the
     // tombstones, the traffic would be at least 3 MB.

@@ -184,7 +184,7 @@ fn a_slow_pattern_match_finishes_and_delays_no_other_client() {
 }
 
 #[test]
-#[ignore = "full size: 1,000 million comparisons"]
+#[ignore = "makes 1,000 million comparisons"]
 fn a_pattern_that_takes_too_long_is_refused() {
     check_slow_pattern(60, "-ERR the pattern takes too long with these keys; use SCAN with MATCH");
 }

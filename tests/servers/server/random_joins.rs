@@ -43,7 +43,7 @@ fn no_data_crosses_unasked() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn no_data_crosses_unasked_in_many_sequences_in_ci() {
+fn no_data_crosses_unasked_in_many_sequences() {
     const THREAD_COUNT: usize = 8;
     const SEEDS_PER_THREAD: u64 = 3;
 

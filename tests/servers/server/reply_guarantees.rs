@@ -235,7 +235,7 @@ fn each_request_of_a_failed_batch_gets_a_reply_that_is_true_of_it() {
 /// `web/peers.rs` has the case in which the write was sent, and so has an unknown outcome.
 #[test]
 #[ignore = "waits for the proxy's timeout"]
-fn a_write_that_could_not_be_forwarded_has_changed_nothing_in_ci() {
+fn a_write_that_could_not_be_forwarded_has_changed_nothing() {
     let [node, mut member] = start_in_memory(&[]);
     let status = http::get(&member, "/status.json").json();
     let member_id = status["node_id"].as_str().expect("the id is a string");

@@ -73,7 +73,7 @@ fn a_fixed_rate_bench_charges_a_stall_to_every_request_that_it_delayed() {
 
 #[test]
 #[ignore = "needs a machine that is not overloaded"]
-fn a_fixed_rate_bench_catches_up_after_a_stall_in_ci() {
+fn a_fixed_rate_bench_catches_up_after_a_stall() {
     const P50_US_MAX: f64 = 300_000.0;
 
     measure_with_retries(

@@ -229,7 +229,7 @@ fn a_value_beyond_a_limit_of_redis_fails_the_restore_until_the_limit_is_raised()
 /// An export reads one master after the other, so it could miss a key that moves between them.
 #[test]
 #[ignore = "starts a Redis Cluster"]
-fn a_slot_migration_redirects_a_restore_and_fails_an_export_in_ci() {
+fn a_slot_migration_redirects_a_restore_and_fails_an_export() {
     require!(have_redis());
     let [seed, target, source] = start_redis_cluster();
 
@@ -249,7 +249,7 @@ fn a_slot_migration_redirects_a_restore_and_fails_an_export_in_ci() {
 
 #[test]
 #[ignore = "starts a Redis Cluster"]
-fn a_master_that_is_down_fails_an_export_and_a_restore_in_ci() {
+fn a_master_that_is_down_fails_an_export_and_a_restore() {
     require!(have_redis());
     let [seed, other, lost] = start_redis_cluster();
     let backup = make_numbered_backup();

@@ -71,7 +71,7 @@ const CASES: &str = "
 
 #[test]
 #[ignore = "drives a browser"]
-fn a_late_response_changes_only_what_was_chosen_at_the_click_in_ci() {
+fn a_late_response_changes_only_what_was_chosen_at_the_click() {
     let Some(mut page) = EditorPage::start() else { return };
 
     for (case, expected) in transcript_steps(CASES) {

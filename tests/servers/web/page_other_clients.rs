@@ -28,7 +28,7 @@ fn a_single_node_loses_no_write_of_another_client() {
 /// The requests go through the proxy of the page's node, to a follower.
 #[test]
 #[ignore = "drives a browser"]
-fn raft_mode_loses_no_write_of_another_client_in_ci() {
+fn raft_mode_loses_no_write_of_another_client() {
     let Some(browser) = Browser::start() else { return };
     let cluster = RaftCluster::start_together(2, &["--election-timeout=2500"]);
     let mut page = EditorPage::with_ports(browser, cluster[0].port, cluster[1].port);

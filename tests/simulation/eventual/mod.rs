@@ -95,7 +95,7 @@ fn clusters_converge_through_any_faults() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn clusters_converge_through_any_faults_100_000_times() {
+fn clusters_converge_through_any_faults_100_000_times_full_size() {
     let coverage = assert_seeds_pass(0..100_000, &simulate_random_faults);
     coverage.assert_covers(NETWORK, COVERAGE_RUNS_MIN);
     coverage.assert_covers(EVENTUAL, COVERAGE_RUNS_MIN);

@@ -264,7 +264,7 @@ fn a_snapshot_with_large_unapplied_entries_is_written_only_once() {
 }
 
 #[test]
-#[ignore = "full size: 400 MiB of memory"]
+#[ignore = "needs 400 MiB of memory"]
 fn unapplied_entries_may_span_several_frames_of_a_snapshot() {
     let disk = ModelDisk::default();
     let node = TestNode::start(&disk);

@@ -244,7 +244,7 @@ fn a_newer_format_is_refused_even_with_salvage() {
 }
 
 #[test]
-#[ignore = "full size: 300 MB of memory"]
+#[ignore = "needs 300 MB of memory"]
 fn a_commit_larger_than_the_frame_limit_is_split() {
     let mut driver = Driver::new(FsyncPolicy::Everysec);
     for key in ["a", "b", "c"] {

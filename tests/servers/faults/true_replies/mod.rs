@@ -56,7 +56,7 @@ fn replies_are_true_when_the_leader_is_cut_off() {
 
 #[test]
 #[ignore = "runs many rounds"]
-fn replies_are_true_under_every_fault_in_ci() {
+fn replies_are_true_under_every_fault() {
     const SEEDS: u64 = 3;
     const FAULTS: [Fault; 4] =
         [Fault::FullDisk, Fault::LeaderWithFullDisk, Fault::PartitionedLeader, Fault::KilledLeader];

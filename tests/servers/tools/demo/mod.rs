@@ -71,7 +71,7 @@ fn the_demo_outlives_its_leader_and_notices_a_planted_loss() {
 /// the work of the second.
 #[test]
 #[ignore = "starts four demos"]
-fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss_in_ci() {
+fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss() {
     for mode in ["--raft", "--eventual"] {
         let data_dir = TempDir::new().unwrap();
         let options = format!("{mode} --data-dir '{}'", data_dir.path().display());
@@ -96,7 +96,7 @@ fn a_restarted_demo_goes_on_from_the_saved_count_and_still_notices_a_loss_in_ci(
 /// The demo refuses `--raft` beside `--eventual`, and has no `--raft` to omit.
 #[test]
 #[ignore = "starts two demos"]
-fn a_demo_on_a_directory_of_the_other_mode_says_what_to_do_about_eventual_in_ci() {
+fn a_demo_on_a_directory_of_the_other_mode_says_what_to_do_about_eventual() {
     for (written_with, started_with, advice) in
         [("", "--eventual", "omit --eventual"), ("--eventual", "", "add --eventual")]
     {
@@ -115,7 +115,7 @@ fn a_demo_on_a_directory_of_the_other_mode_says_what_to_do_about_eventual_in_ci(
 /// The first node that the clients read is on the losing side, and has the highest count.
 #[test]
 #[ignore = "starts two demos"]
-fn a_demo_that_was_stopped_during_a_partition_goes_on_from_the_surviving_count_in_ci() {
+fn a_demo_that_was_stopped_during_a_partition_goes_on_from_the_surviving_count() {
     let data_dir = TempDir::new().unwrap();
     let options = format!("--eventual --data-dir '{}'", data_dir.path().display());
     let demo = RunningDemo::start(&options);
@@ -135,7 +135,7 @@ fn a_demo_that_was_stopped_during_a_partition_goes_on_from_the_surviving_count_i
 /// increment for a saved one, and report the receipt as a loss.
 #[test]
 #[ignore = "starts a demo"]
-fn a_write_before_the_first_audit_is_not_part_of_the_saved_count_in_ci() {
+fn a_write_before_the_first_audit_is_not_part_of_the_saved_count() {
     let demo = RunningDemo::start("");
     let port = demo.ports[0];
 
@@ -152,7 +152,7 @@ fn a_write_before_the_first_audit_is_not_part_of_the_saved_count_in_ci() {
 /// that a write has timed out, and is in the counter all the same.
 #[test]
 #[ignore = "starts a demo"]
-fn an_increment_of_a_counter_that_is_no_number_counts_as_refused_in_ci() {
+fn an_increment_of_a_counter_that_is_no_number_counts_as_refused() {
     let demo = RunningDemo::start("");
     let leader = demo.leader();
     run_client(leader, "SET counter hello").success();
@@ -183,7 +183,7 @@ fn assert_a_restart_is_refused_while_the_port_is_taken(demo: &RunningDemo, port:
 /// The default ports are fixed, so this runs in a network namespace.
 #[test]
 #[ignore = "starts three nodes"]
-fn without_a_port_the_demo_moves_to_free_ones_in_ci() {
+fn without_a_port_the_demo_moves_to_free_ones() {
     require!(have_network_namespace());
 
     // `$0` is the binary. A lone server takes the last of the three default ports.
@@ -270,7 +270,7 @@ fn a_node_without_fault_injection_has_no_trace() {
 /// Among other writes, the page would replay the wrong entry.
 #[test]
 #[ignore = "starts a demo"]
-fn a_single_write_that_still_waits_is_given_up_when_the_clients_resume_in_ci() {
+fn a_single_write_that_still_waits_is_given_up_when_the_clients_resume() {
     let demo = RunningDemo::start("");
     let leader = demo.leader();
     let follower = demo.ports.into_iter().find(|port| *port != leader).unwrap();
@@ -292,7 +292,7 @@ fn a_single_write_that_still_waits_is_given_up_when_the_clients_resume_in_ci() {
 
 #[test]
 #[ignore = "waits for election timeouts"]
-fn a_leader_that_is_cut_off_or_paused_loses_no_acknowledged_write_in_ci() {
+fn a_leader_that_is_cut_off_or_paused_loses_no_acknowledged_write() {
     let demo = RunningDemo::start("");
     demo.wait_for_more_increments();
 
@@ -323,7 +323,7 @@ fn a_leader_that_is_cut_off_or_paused_loses_no_acknowledged_write_in_ci() {
 /// caused. A cut must also outlast the nodes, which forget it when they die.
 #[test]
 #[ignore = "starts three nodes"]
-fn a_cut_made_on_a_node_is_recorded_and_survives_restarts_in_ci() {
+fn a_cut_made_on_a_node_is_recorded_and_survives_restarts() {
     let demo = RunningDemo::start("");
     let [first, second, _] = demo.ports;
 
@@ -345,7 +345,7 @@ fn a_cut_made_on_a_node_is_recorded_and_survives_restarts_in_ci() {
 /// After `PARTITION *`, a node refuses to heal a single link.
 #[test]
 #[ignore = "starts three nodes"]
-fn a_link_that_a_node_refuses_to_heal_is_reported_as_cut_in_ci() {
+fn a_link_that_a_node_refuses_to_heal_is_reported_as_cut() {
     let demo = RunningDemo::start("--eventual");
     let [first, second, third] = demo.ports;
     let both_links = json!([[first, second], [first, third]]);
@@ -359,7 +359,7 @@ fn a_link_that_a_node_refuses_to_heal_is_reported_as_cut_in_ci() {
 
 #[test]
 #[ignore = "starts three nodes"]
-fn a_partition_loses_acknowledged_writes_in_eventual_mode_in_ci() {
+fn a_partition_loses_acknowledged_writes_in_eventual_mode() {
     const LOSSES_AWAITED: u64 = 2;
 
     let demo = RunningDemo::start("--eventual");
@@ -385,7 +385,7 @@ fn a_partition_loses_acknowledged_writes_in_eventual_mode_in_ci() {
 
 #[test]
 #[ignore = "starts three nodes"]
-fn the_page_needs_the_password_of_the_nodes_in_ci() {
+fn the_page_needs_the_password_of_the_nodes() {
     let password_file = temp_file_with("secret\n");
     let demo = RunningDemo::start(&format!("--password-file '{}'", password_file.path().display()));
 
@@ -405,7 +405,7 @@ fn the_page_needs_the_password_of_the_nodes_in_ci() {
 #[cfg(unix)]
 #[test]
 #[ignore = "starts three nodes"]
-fn the_demo_stops_even_a_paused_node_before_it_deletes_the_data_in_ci() {
+fn the_demo_stops_even_a_paused_node_before_it_deletes_the_data() {
     let mut demo = RunningDemo::start("");
     demo.post(&format!("/nodes/{}/pause", demo.ports[1]));
 

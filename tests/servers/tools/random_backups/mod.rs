@@ -85,7 +85,7 @@ fn the_tools_wait_for_the_keys_of_a_member_that_has_just_returned() {
 
 #[test]
 #[ignore = "starts a Redis Cluster"]
-fn the_tools_keep_their_promises_with_a_real_redis_cluster_in_ci() {
+fn the_tools_keep_their_promises_with_a_real_redis_cluster() {
     require!(have_redis());
     let harness = Harness::start_with_redis_cluster();
     let seed = seed_or(0);
