@@ -49,7 +49,7 @@ fn two_clusters_serve_only_in_the_cases_that_the_manual_states() {
 
 #[test]
 #[ignore = "takes a quarter of a minute"]
-fn two_clusters_serve_only_in_the_cases_that_the_manual_states() {
+fn two_clusters_serve_only_in_the_cases_that_the_manual_states_with_more_seeds() {
     check_seeds(24..104);
 }
 
