@@ -7,6 +7,7 @@
 //! - An invalid time is refused before the key is looked up. In Redis, `GETEX` of a missing key
 //!   returns null.
 //! - Each server reads its own clock, so no two commands set nearly the same expiry with `GT`.
+//! - After a refused `SELECT`, a node uses no key until one succeeds. Redis stays in its database.
 //! - An error message may say more than Redis's, but begins with the same text.
 
 use kvstore::client::{Client, Response};
@@ -89,6 +90,11 @@ fn arbitrary_arguments_get_the_same_replies_as_in_redis() {
         assert!(are_equivalent(args[0], &theirs, &ours), "{args:?}\n{theirs:?}\nhere: {ours:?}");
         if matches!(ours, Response::Error(..)) {
             refused += 1;
+        }
+
+        // After a refused `SELECT`, the node would refuse every request that names a key.
+        if args[0] == "SELECT" {
+            node_client.request(&[b"SELECT", b"0"]).expect("the node replies");
         }
     }
 
