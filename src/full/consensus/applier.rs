@@ -4,6 +4,10 @@
 //! replica's lock. The callers are the thread `raft-apply`, any client that is about to read, and
 //! the leader's connection during a [state transfer](crate::raft::state_transfer).
 //!
+//! Clients may commit entries faster than they are applied. A thread that kept the lock until no
+//! entry was left would then *starve* every reader. So threads take turns with the lock, one batch
+//! of entries at a time, and each stops at the commit index that it saw when it began.
+//!
 //! A transfer updates keys in no particular order, so a read during one could see a later write and
 //! then miss an earlier one (the undisturbed-read rule of a transfer). The applier therefore counts
 //! the steps of transfers. A follower's read is valid only if that [`TransferEpoch`] is the same
@@ -20,7 +24,7 @@ use super::state_machine::records::{RaftRecord, changes};
 use crate::base::error::Result;
 use crate::base::locks::lock;
 use crate::base::types::NodeId;
-use crate::raft::{Entry, SnapshotMeta};
+use crate::raft::{Entry, Replica, SnapshotMeta};
 use crate::store::KeyValueStore;
 use crate::store::record::decode_all;
 
@@ -38,6 +42,8 @@ pub(crate) struct Applier {
     store: Arc<KeyValueStore>,
     /// Held while entries or a state transfer change the store.
     apply_lock: Mutex<()>,
+    /// Held by the thread that is next to get `apply_lock`.
+    turnstile: Mutex<()>,
     /// The current [`TransferEpoch`]. It changes only under `apply_lock`.
     transfer_epoch: AtomicU64,
 }
@@ -45,7 +51,8 @@ pub(crate) struct Applier {
 /// Applying entries.
 impl Applier {
     pub(super) fn new(driver: Arc<Driver>, store: Arc<KeyValueStore>) -> Self {
-        Applier { driver, store, apply_lock: Mutex::default(), transfer_epoch: AtomicU64::new(0) }
+        let (apply_lock, turnstile) = Default::default();
+        Applier { driver, store, apply_lock, turnstile, transfer_epoch: AtomicU64::new(0) }
     }
 
     /// The thread `raft-apply`: applies entries as they are committed.
@@ -59,14 +66,19 @@ impl Applier {
         }
     }
 
-    /// Applies all committed entries to the store, in order (the apply rule).
+    /// Applies the entries that are committed by now to the store, in order (the apply rule).
     pub(super) fn apply_entries(&self) {
-        let _apply_guard = lock(&self.apply_lock);
+        let commit_index = self.driver.inspect_replica(Replica::commit_index);
         loop {
+            let _apply_guard = self.lock_in_turn();
             let entries = self.driver.next_committed_entries(APPLY_BATCH_BYTES);
             let Some(last_entry) = entries.last() else {
                 return;
             };
+            if entries[0].index > commit_index {
+                // Another thread has done this one's work.
+                return;
+            }
 
             // The replica is unlocked here, so that heartbeats and new writes can continue.
             self.apply_batch(&entries);
@@ -74,7 +86,17 @@ impl Applier {
 
             self.driver
                 .with_store_replica(|store_replica| store_replica.mark_applied(last_entry.index));
+            if last_entry.index >= commit_index {
+                return;
+            }
         }
+    }
+
+    /// Takes `apply_lock`. A `Mutex` is not fair: a thread that unlocks it can lock it again before
+    /// a waiting thread has woken up. The waiting thread holds the turnstile to prevent that.
+    fn lock_in_turn(&self) -> MutexGuard<'_, ()> {
+        let _next_in_line = lock(&self.turnstile);
+        lock(&self.apply_lock)
     }
 
     /// Makes the changes of `entries` in the store, with any flush last.
@@ -115,13 +137,19 @@ impl Applier {
     /// Keeps the store from changing until the guard is dropped, so that the caller can read
     /// several keys atomically.
     pub(super) fn pause(&self) -> MutexGuard<'_, ()> {
-        lock(&self.apply_lock)
+        self.lock_in_turn()
     }
 
     /// Returns whether some thread is changing the store, or keeps it from changing.
     #[cfg(test)]
     pub(super) fn is_locked(&self) -> bool {
         self.apply_lock.try_lock().is_err()
+    }
+
+    /// Returns whether some thread is about to get `apply_lock`.
+    #[cfg(test)]
+    pub(super) fn has_next_in_line(&self) -> bool {
+        self.turnstile.try_lock().is_err()
     }
 
     /// Returns the store, for reading.
@@ -139,14 +167,14 @@ impl Applier {
         // compares it with its own.
         self.apply_entries();
 
-        let _apply_guard = lock(&self.apply_lock);
+        let _apply_guard = self.lock_in_turn();
         self.driver.change_replica(|replica| replica.begin_receiving(leader))
     }
 
     /// Handles `PEER MERGE`: applies records from the leader's store, and returns their number.
     pub(super) fn handle_merge(&self, leader: NodeId, encoded: &[u8]) -> Result<u64> {
         // Keep entries from being applied between the check and the last record.
-        let _apply_guard = lock(&self.apply_lock);
+        let _apply_guard = self.lock_in_turn();
         self.driver.inspect_replica(|replica| replica.check_receiving(leader))?;
 
         // Invalidate the reads in progress before they can see any of these records.
@@ -167,7 +195,7 @@ impl Applier {
     /// Handles `PEER INSTALL`, with which the leader declares that this node's store now includes
     /// all entries up to `snapshot.base`.
     pub(super) fn handle_install(&self, leader: NodeId, snapshot: SnapshotMeta) -> Result<()> {
-        let _apply_guard = lock(&self.apply_lock);
+        let _apply_guard = self.lock_in_turn();
 
         // Invalidate the reads in progress even if this transfer merged nothing. An earlier one may
         // have left the store ahead of `base`.

@@ -198,7 +198,7 @@
 //! | `Links` | `links` | the connections to the peers, and their addresses | `members`, `links` |
 //! | `ForwardQueue` | `clients::forward_queue` | the requests on their way to the leader | its own |
 //! | `Driver` | `driver` | the replica, its WAL, and the threads that wait for it | the replica's lock, `waiters` |
-//! | `Applier` | `applier` | all changes to the store | `apply_lock` |
+//! | `Applier` | `applier` | all changes to the store | `turnstile`, `apply_lock` |
 //! | `Forwarder` | [`clients::forward`] | the retries of requests, and the line of writes at a full leader | that of `waiting_line` |
 //! | `Creation` | [`creation`] | what a node knows before it has a cluster | `founding`, `waiting_for` |
 //! | `SecondClusterGuard`, `TwinGuard`, `Surveyor` | [`creation`] | the checks for a cluster that should not exist | `warned_by` |

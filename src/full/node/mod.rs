@@ -124,7 +124,7 @@
 //! |--:|---|---|---|
 //! | 1 | `stop_lock` | [`Node`] | the node stops |
 //! | 2 | `is_current` | a peer's inbound connection | the peer forwards writes, or transfers its state |
-//! | 3 | `apply_lock` | `Applier` | the store is changed |
+//! | 3 | `turnstile`, and then `apply_lock` | `Applier` | the store is changed |
 //! | 4 | `store_replica` | `Driver` | the replica is used |
 //! | 5 | `waiters`, the waiting line, the forward queue, the recorder, a shard, or the log's `buffer` | various | it is used |
 //!

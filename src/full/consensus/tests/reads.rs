@@ -9,6 +9,7 @@ use super::links::{
 };
 use super::*;
 use crate::command::operation::{CurrentValue, Mutation, Operation, ResultKind};
+use crate::consensus::applier::APPLY_BATCH_BYTES;
 use crate::consensus::state_machine::request::AtomicRequest;
 use crate::node::ConnectionState;
 use crate::raft::{ReadRound, Replica};
@@ -289,6 +290,72 @@ fn an_entry_counts_as_applied_only_once_it_is_in_the_store() {
         wait_for("the first record", || applier.store().version(b"first"));
         assert!(node.consensus.driver.has_entries_to_apply());
     });
+}
+
+/// Returns a follower with three entries, of which the first is applied. The second sets the key
+/// `big` and fills a batch, and the third sets the key `later`.
+fn follower_with_two_batches(commit_index: Index) -> TestNode {
+    let node = TestNode::start(&ModelDisk::default());
+    let big_value = "v".repeat(APPLY_BATCH_BYTES);
+    let entries =
+        [first_entry(1), put_entry(2, 1, "big", &big_value), put_entry(3, 1, "later", "1")];
+    let request = encode_append_entries(&append_request(1, LOG_START, 1, &entries));
+    node.request(leader_of(1), PeerRequest::Append(request)).expect("accepted");
+    node.consensus.applier.apply_entries();
+
+    announce_commit(&node, commit_index);
+    node
+}
+
+/// Sends a heartbeat with `commit_index` to a follower that has three entries.
+fn announce_commit(node: &TestNode, commit_index: Index) {
+    let heartbeat = append_request(1, EntryId { index: 3, term: 1 }, commit_index, &[]);
+    let request = PeerRequest::Append(encode_append_entries(&heartbeat));
+    node.request(leader_of(1), request).expect("accepted");
+}
+
+/// Otherwise a read would never end while clients commit entries faster than they are applied.
+#[test]
+fn a_read_does_not_apply_entries_that_were_committed_after_it_began() {
+    let node = follower_with_two_batches(2);
+    let applier = &node.consensus.applier;
+
+    thread::scope(|scope| {
+        let _locked = applier.store().lock_for_write(b"big");
+        scope.spawn(|| applier.apply_entries_if_needed());
+        wait_for("the read to begin", || applier.is_locked().then_some(()));
+        announce_commit(&node, 3);
+    });
+
+    assert!(applier.store().version(b"big").is_some());
+    assert!(applier.store().version(b"later").is_none());
+    assert!(node.consensus.driver.has_entries_to_apply());
+}
+
+/// Otherwise a read would never get the lock while there is always another batch to apply.
+#[test]
+fn a_waiting_read_gets_its_turn_between_two_batches() {
+    let node = follower_with_two_batches(3);
+    let applier = &node.consensus.applier;
+    let applied_index = || node.consensus.driver.inspect_replica(Replica::applied_index);
+
+    thread::scope(|scope| {
+        let locked = applier.store().lock_for_write(b"big");
+        scope.spawn(|| applier.apply_entries());
+        let is_applying = || applier.is_locked() && !applier.has_next_in_line();
+        wait_for("the applier", || is_applying().then_some(()));
+
+        let reader = scope.spawn(|| {
+            let _apply_guard = applier.pause();
+            applied_index()
+        });
+        wait_for("the read", || applier.has_next_in_line().then_some(()));
+        drop(locked);
+
+        assert_eq!(reader.join().expect("no panic"), 2);
+    });
+
+    assert_eq!(applied_index(), 3);
 }
 
 /// Otherwise the reply could show half of a transaction.
