@@ -6,7 +6,7 @@
 //!
 //! Clients may commit entries faster than they are applied. A thread that kept the lock until no
 //! entry was left would then *starve* every reader. So threads take turns with the lock, one batch
-//! of entries at a time, and each stops at the commit index that it saw when it began.
+//! of entries at a time. Each stops once the entries that were committed when it began are applied.
 //!
 //! A transfer updates keys in no particular order, so a read during one could see a later write and
 //! then miss an earlier one (the undisturbed-read rule of a transfer). The applier therefore counts
@@ -51,8 +51,13 @@ pub(crate) struct Applier {
 /// Applying entries.
 impl Applier {
     pub(super) fn new(driver: Arc<Driver>, store: Arc<KeyValueStore>) -> Self {
-        let (apply_lock, turnstile) = Default::default();
-        Applier { driver, store, apply_lock, turnstile, transfer_epoch: AtomicU64::new(0) }
+        Applier {
+            driver,
+            store,
+            apply_lock: Mutex::default(),
+            turnstile: Mutex::default(),
+            transfer_epoch: AtomicU64::new(0),
+        }
     }
 
     /// The thread `raft-apply`: applies entries as they are committed.
@@ -68,15 +73,16 @@ impl Applier {
 
     /// Applies the entries that are committed by now to the store, in order (the apply rule).
     pub(super) fn apply_entries(&self) {
-        let commit_index = self.driver.inspect_replica(Replica::commit_index);
+        let target_index = self.driver.inspect_replica(Replica::commit_index);
         loop {
+            // Lock again for each batch, so that a waiting thread gets its turn.
             let _apply_guard = self.lock_in_turn();
             let entries = self.driver.next_committed_entries(APPLY_BATCH_BYTES);
             let Some(last_entry) = entries.last() else {
                 return;
             };
-            if entries[0].index > commit_index {
-                // Another thread has done this one's work.
+            if entries[0].index > target_index {
+                // Another thread has already applied the entries up to the target.
                 return;
             }
 
@@ -86,14 +92,15 @@ impl Applier {
 
             self.driver
                 .with_store_replica(|store_replica| store_replica.mark_applied(last_entry.index));
-            if last_entry.index >= commit_index {
+            if last_entry.index >= target_index {
                 return;
             }
         }
     }
 
     /// Takes `apply_lock`. A `Mutex` is not fair: a thread that unlocks it can lock it again before
-    /// a waiting thread has woken up. The waiting thread holds the turnstile to prevent that.
+    /// a waiting thread has woken up. To prevent that, one waiting thread holds the turnstile until
+    /// it has the lock. The threads behind it follow in no fixed order.
     fn lock_in_turn(&self) -> MutexGuard<'_, ()> {
         let _next_in_line = lock(&self.turnstile);
         lock(&self.apply_lock)
