@@ -23,6 +23,10 @@ use super::poll;
 /// Where the ephemeral range starts on Linux, unless it is configured otherwise.
 const DEFAULT_FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
+/// Where the ports of the judge start (`PORTS` in `tests/exercises/cluster.rs`). It knows nothing
+/// of reservations, so the tests stay below.
+const FIRST_JUDGE_PORT: u16 = 29_000;
+
 /// How many ports are reserved together. Each reservation takes a file descriptor.
 const BLOCK_LEN: u16 = 100;
 
@@ -35,7 +39,7 @@ pub fn free_port() -> u16 {
 pub fn free_ports(count: u16) -> u16 {
     let first_ephemeral = first_ephemeral_port().unwrap_or(DEFAULT_FIRST_EPHEMERAL_PORT);
     if first_ephemeral > 11_000 {
-        free_ports_in(10_000..first_ephemeral, count)
+        free_ports_in(10_000..first_ephemeral.min(FIRST_JUDGE_PORT), count)
     } else {
         // There is too little room below the ephemeral range, so search above its usual end.
         free_ports_in(61_000..65_000, count)
