@@ -16,7 +16,17 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Calls `attempt` until it returns a value, and returns that value. Panics with `description`
 /// after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub fn poll<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+pub fn poll<T>(description: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    poll_within(WAIT_TIMEOUT, description, attempt)
+}
+
+/// Like [`poll`], for a wait whose `timeout` is part of what the test checks.
+#[track_caller]
+pub fn poll_within<T>(
+    timeout: Duration,
+    description: &str,
+    mut attempt: impl FnMut() -> Option<T>,
+) -> T {
     let started_at = Instant::now();
     loop {
         if let Some(value) = attempt() {
@@ -24,7 +34,7 @@ pub fn poll<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         }
 
         let waited = started_at.elapsed();
-        assert!(waited < WAIT_TIMEOUT, "did not happen in {WAIT_TIMEOUT:?}: {description}");
+        assert!(waited < timeout, "did not happen in {timeout:?}: {description}");
 
         // Back off, so that short waits end promptly and long ones use little CPU time.
         thread::sleep((waited / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));

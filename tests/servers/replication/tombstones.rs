@@ -18,14 +18,21 @@ use kvstore::node::ConnectionState;
 
 use super::fake_peer::{FAKE_PEER_ID, encode_record, send_record};
 use crate::common::{
-    MIB, Node, Server, assert_has, assert_ok, assert_within, encode_pipeline, free_port, get,
-    open_node, put_all, query, replicate, replication_field, replication_number, start_in_memory,
+    MIB, Node, Server, assert_has, assert_ok, encode_pipeline, free_port, get, open_node,
+    poll_within, put_all, query, replicate, replication_field, replication_number, start_in_memory,
     start_linked, test_cases, wait_for_field, wait_for_text, wait_until, wait_until_linked,
     wait_until_ready,
 };
 
 /// The size of a record that [`put_numbered_keys`] writes: seven digits, and a value of one byte.
 const RECORD_BYTES: usize = HEADER_BYTES + 7 + 1;
+
+/// How long tombstones may stay while all links keep up with the writes.
+const GC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The same after a link's queue has overflowed. The link catches up in an anti-entropy round, and
+/// collection needs a second one. If the first was slow, the pause between them lasts a minute.
+const GC_TIMEOUT_AFTER_OVERFLOW: Duration = Duration::from_secs(120);
 
 /// A has just started and knows no peer, but B may be about to dial it. If A concluded that a node
 /// without peers needs no tombstones, B's old value would bring the key back.
@@ -118,7 +125,7 @@ fn deletes_free_memory_on_every_node() {
     let keys: String = (0..DELETED_KEYS).map(|key| format!(" {key:07}")).collect();
     query(b, &format!("DEL{keys}"));
 
-    wait_until_memory_is_freed(&nodes, KEYS - DELETED_KEYS);
+    wait_until_memory_is_freed(&nodes, KEYS - DELETED_KEYS, GC_TIMEOUT);
 }
 
 test_cases! {
@@ -145,24 +152,24 @@ fn check_cache_refuses_no_write<const NODES: usize>(memory_bytes: usize, duratio
     let count = WRITES_PER_SECOND * duration.as_secs() as u32;
     put_short_lived_values(&nodes[0], count, WRITES_PER_SECOND);
 
-    wait_until_memory_is_freed(&nodes, 0);
+    wait_until_memory_is_freed(&nodes, 0, GC_TIMEOUT);
 }
 
 test_cases! {
     #[ignore = "needs an optimized build"]
     full_nodes_can_be_refilled_after_flushall =>
-        check_refill_after_flushall::<2>(50_000),
-        check_refill_after_flushall::<3>(50_000);
+        check_refill_after_flushall::<2>(50_000, GC_TIMEOUT),
+        check_refill_after_flushall::<3>(50_000, GC_TIMEOUT);
 
     #[ignore = "writes a million values"]
     large_full_nodes_can_be_refilled_after_flushall =>
-        check_refill_after_flushall::<2>(300_000),
-        check_refill_after_flushall::<3>(300_000);
+        check_refill_after_flushall::<2>(300_000, GC_TIMEOUT_AFTER_OVERFLOW),
+        check_refill_after_flushall::<3>(300_000, GC_TIMEOUT_AFTER_OVERFLOW);
 }
 
 /// Fills a cluster, deletes everything, and at once fills it again with other keys. `FLUSHALL`
 /// leaves a tombstone for each key, and those must not make the node refuse the new values.
-fn check_refill_after_flushall<const NODES: usize>(keys: usize) {
+fn check_refill_after_flushall<const NODES: usize>(keys: usize, gc_timeout: Duration) {
     let memory_bytes = estimate_memory(keys);
     let nodes = start_in_memory::<NODES>(&[&format!("--max-memory={memory_bytes}")]);
     put_numbered_keys(&nodes[0], 0..keys);
@@ -170,7 +177,7 @@ fn check_refill_after_flushall<const NODES: usize>(keys: usize) {
     assert_ok(&nodes[0], "FLUSHALL");
     put_numbered_keys(&nodes[0], keys..2 * keys);
 
-    wait_until_memory_is_freed(&nodes, keys);
+    wait_until_memory_is_freed(&nodes, keys, gc_timeout);
 }
 
 /// A and B do not drop a tombstone at the same instant. If anti-entropy copied it back to the node
@@ -188,7 +195,7 @@ fn a_large_burst_of_values_that_expire_frees_its_memory() {
 
     put_short_lived_values(a, VALUES, UNLIMITED_RATE);
 
-    wait_until_memory_is_freed(&nodes, 0);
+    wait_until_memory_is_freed(&nodes, 0, GC_TIMEOUT_AFTER_OVERFLOW);
     let merged = replication_number(a, "records_merged") + replication_number(b, "records_merged");
     assert!(merged < MERGED_RECORDS_MAX, "{merged} records were merged, so many were sent twice");
 }
@@ -283,19 +290,17 @@ fn estimate_memory(keys: usize) -> usize {
 }
 
 /// Waits until each node has `live_keys` keys of [`put_numbered_keys`], and uses little more memory
-/// than they need. Asserts that this takes less than half a minute.
+/// than they need.
 #[track_caller]
-fn wait_until_memory_is_freed(nodes: &[Node], live_keys: usize) {
+fn wait_until_memory_is_freed(nodes: &[Node], live_keys: usize, timeout: Duration) {
     let bytes_max = estimate_memory(live_keys) + MIB;
+    let is_freed = |node: &Node| {
+        let used_bytes = node.connect().info_number("memory used_memory") as usize;
+        query(node, "DBSIZE") == live_keys.to_string() && used_bytes <= bytes_max
+    };
 
-    let started_at = Instant::now();
-    for node in nodes {
-        wait_until(&format!("{} has {live_keys} keys in {bytes_max} bytes", node.port), || {
-            let used_bytes = node.connect().info_number("memory used_memory") as usize;
-            query(node, "DBSIZE") == live_keys.to_string() && used_bytes <= bytes_max
-        });
-    }
-    assert_within(30, started_at);
+    let description = format!("each node has {live_keys} keys in {bytes_max} bytes");
+    poll_within(timeout, &description, || nodes.iter().all(is_freed).then_some(()));
 }
 
 /// Returns the bytes that the server's links have sent and received since it started.
