@@ -3,8 +3,8 @@
 CDPATH='' cd "$(dirname "$0")/.." || exit
 program=$1 binary=target/release/$1 stamp=target/$1.built
 case $program in
-kvstore-first) folder=src/first features='' duration="half a minute" ;;
-*) folder=src/full features=default duration="one to three minutes" ;;
+kvstore-first) folder=src/first features=--no-default-features duration="half a minute" ;;
+*) folder=src/full features='' duration="one to three minutes" ;;
 esac
 
 # Cargo needs a tenth of a second to find nothing to do, which adds up in a loop of client calls.
@@ -26,5 +26,5 @@ mkdir -p target && touch "$stamp.$$" || exit
 trap 'rm -f "$stamp.$$"' EXIT INT
 # rustup installs cargo here, but the directory is not in PATH until the next login.
 PATH=$PATH:$HOME/.cargo/bin
-cargo build --release --bin "$program" --no-default-features --features "$features" \
-    --target-dir target && mv -f "$stamp.$$" "$stamp"
+cargo build --release --bin "$program" ${features:+"$features"} --target-dir target &&
+    mv -f "$stamp.$$" "$stamp"
