@@ -1,10 +1,10 @@
 //! # Peers: connections to other nodes
 //!
-//! Node B is switched off for a minute while clients write to node A. The
-//! first store would lose those writes for B, because it sends each one only
-//! once. A real node has to notice that the connection is gone, dial again, check that the node
-//! which now responds at that address is still B, and find out what B has missed. None of this
-//! depends on whether the cluster runs with `--raft`, so both modes share this module.
+//! Node B is switched off for a minute while clients write to node A. The first store keeps those
+//! writes in A's memory, and sends them to whichever node next responds at B's address. A real node
+//! must also check that this node is still B, and find out what B has missed, even if A has crashed
+//! meanwhile. None of this depends on whether the cluster runs with `--raft`, so both modes share
+//! this module.
 //!
 //! # Links
 //!

@@ -1,9 +1,9 @@
 //! # Protocols: from bytes to commands and back
 //!
-//! The first store reads one request from each line. If a value contains a
-//! line break, the rest of it is executed as the next request, so a user who can choose a value can
-//! run any command. TCP does not help: it delivers a stream of bytes, in pieces that have nothing
-//! to do with requests. Finding where each request ends is called *framing*.
+//! The first store reads one request from each line. So its client must refuse a value with a line
+//! break, or the rest of that value would be executed as the next request. TCP does not help: it
+//! delivers a stream of bytes, in pieces that have nothing to do with requests. Finding where each
+//! request ends is called *framing*.
 //!
 //! One port serves three protocols: [`resp`] for programs with a Redis library, [`mod@line`] for
 //! people with `nc`, and [`http`] for browsers and probes. The first bytes of a connection show

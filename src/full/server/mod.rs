@@ -1,7 +1,7 @@
 //! # The server: sockets and threads
 //!
 //! A server must serve thousands of clients at once, although some of them are slow, idle or
-//! hostile. The first store exits when they use up its file descriptors.
+//! hostile. In the first store, idle clients can use up the connections that others need.
 //!
 //! This server uses a *thread per connection* and blocking I/O. A thread that waits for its client
 //! costs a few pages of memory and no CPU time, and its code is sequential: read, parse, execute,

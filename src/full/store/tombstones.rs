@@ -1,9 +1,8 @@
 //! Garbage collection of tombstones.
 //!
-//! Node A deletes `name` while node B, which has the old value, is unreachable. In the
-//! first store, a delete leaves nothing behind, so B's copy brings the key
-//! back when B returns. Here the delete leaves a *tombstone*, whose larger version wins against
-//! that copy. Cassandra and Riak do the same.
+//! Node A deletes `name` while node B, which has the old value, is unreachable. If the delete left
+//! nothing behind, B's anti-entropy would bring the key back when B returns. So the delete leaves a
+//! *tombstone*, whose larger version wins against that value. Cassandra and Riak do the same.
 //!
 //! Tombstones take memory, so they must go eventually. That is safe once no node can still hold or
 //! send an older value. [`crate::replication::tombstones::stability`] works out up to which
