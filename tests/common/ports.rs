@@ -10,6 +10,9 @@
 //! around the port against other test processes. The reservation is a UDP socket on the block's
 //! first port, which does not affect TCP, and which the kernel releases when the process ends.
 
+#[path = "../exercises/ports.rs"]
+mod judge;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs;
@@ -18,14 +21,11 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use self::judge::JUDGE_PORTS;
 use super::poll;
 
 /// Where the ephemeral range starts on Linux, unless it is configured otherwise.
 const DEFAULT_FIRST_EPHEMERAL_PORT: u16 = 32_768;
-
-/// Where the ports of the judge start (`PORTS` in `tests/exercises/cluster.rs`). It knows nothing
-/// of reservations, so the tests stay below.
-const FIRST_JUDGE_PORT: u16 = 29_000;
 
 /// How many ports are reserved together. Each reservation takes a file descriptor.
 const BLOCK_LEN: u16 = 100;
@@ -39,7 +39,8 @@ pub fn free_port() -> u16 {
 pub fn free_ports(count: u16) -> u16 {
     let first_ephemeral = first_ephemeral_port().unwrap_or(DEFAULT_FIRST_EPHEMERAL_PORT);
     if first_ephemeral > 11_000 {
-        free_ports_in(10_000..first_ephemeral.min(FIRST_JUDGE_PORT), count)
+        // The judge knows nothing of reservations, so stay below its ports.
+        free_ports_in(10_000..first_ephemeral.min(JUDGE_PORTS.start), count)
     } else {
         // There is too little room below the ephemeral range, so search above its usual end.
         free_ports_in(61_000..65_000, count)
