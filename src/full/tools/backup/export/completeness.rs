@@ -86,7 +86,10 @@ fn find_missing_data(section: &str) -> Option<String> {
     if let Some(sender) = info_field(section, "sending_member")
         && !sender.is_empty()
     {
-        return Some(format!("the keys that {sender} is still sending. Retry shortly"));
+        return Some(format!(
+            "any keys that {sender} may have yet to send. That member is still sending, though \
+             perhaps only values that have expired. Retry shortly"
+        ));
     }
 
     find_absent_members(section, "silent_members")
