@@ -105,6 +105,7 @@ fn adapt_to_node(number: usize, text: &str) -> String {
 /// Returns the page's two commands for clients: the one for `redis-cli`, and the one for `curl`.
 fn client_commands() -> (String, String) {
     let block = code_blocks(SECURITY, "sh").remove(1);
+    let block = block.replace("\\\n", "");
     let (redis_cli, curl) = block.trim_end().split_once('\n').unwrap();
     (redis_cli.to_string(), curl.to_string())
 }
@@ -133,7 +134,7 @@ fn nodes_and_clients_talk_through_stunnel() {
 
     let (ping, curl) = client_commands();
     machines.wait_for_output(&ping, "PONG");
-    machines.wait_for_output(&curl, "ready");
+    machines.wait_for_output(&curl, r#"{"keys":[]"#);
 
     // The nodes find each other by their names, and replicate through the tunnels.
     let link_to_node3 = redis_cli("node1", "PEERS | grep node3:8080");
@@ -143,7 +144,7 @@ fn nodes_and_clients_talk_through_stunnel() {
 
     // A client needs all three: a certificate, TLS and the password.
     let get = redis_cli("node1", "GET name");
-    for option in ["--cert client.pem --key client.key", "--tls", "-a secret"] {
+    for option in ["--cert client.pem --key client.key", "--tls", "REDISCLI_AUTH=$(cat password)"] {
         assert!(get.contains(option), "{get}");
         let output = machines.run_client(&get.replace(option, ""));
         let is_refused = !output.contains("Dylan") && !output.is_empty();
