@@ -20,12 +20,14 @@ const AFTER_TITLE: &str = "' in the manual";
 const REWRITING_OPTIONS: [&str; 3] = ["--force-new-cluster", "--salvage", "--restamp"];
 
 /// Ways to say that a node is to give up its directory.
-const EMPTYING_PHRASES: [&str; 7] = [
+const EMPTYING_PHRASES: [&str; 9] = [
     " aside",
     "empty --data-dir",
     "empty director",
     "empty data director",
     "empty the director",
+    "empty this director",
+    "empty that director",
     "empty its director",
     "delete the director",
 ];
@@ -74,7 +76,11 @@ fn every_printed_command_says_which_node_it_is_for() {
 
 #[test]
 fn advice_to_empty_a_directory_says_to_save_it_or_names_a_section() {
-    for message in all_messages() {
+    let messages = all_messages();
+    let is_found = messages.iter().any(|message| has_any(message, &EMPTYING_PHRASES));
+    assert!(is_found, "no message has any of {EMPTYING_PHRASES:?}");
+
+    for message in messages {
         assert!(!empties_without_saving(&message), "this advice can lose data: {message}");
     }
 }
@@ -83,7 +89,8 @@ fn advice_to_empty_a_directory_says_to_save_it_or_names_a_section() {
 fn advice_to_restart_a_node_that_may_be_in_memory_says_to_export_it() {
     for module in MODULES_OF_IN_MEMORY_NODES {
         let messages = program_string_literals(module);
-        assert!(!messages.is_empty(), "{module} has no messages");
+        let is_found = messages.iter().any(|message| has_any(message, &RESTARTING_PHRASES));
+        assert!(is_found, "no message in {module} has any of {RESTARTING_PHRASES:?}");
 
         for message in messages {
             assert!(!restarts_without_export(&message), "this advice can lose data: {message}");
@@ -108,6 +115,7 @@ fn unsafe_advice_is_recognized() {
 
     assert!(empties_without_saving("Move its directory aside"));
     assert!(empties_without_saving("restart it with an empty --data-dir"));
+    assert!(empties_without_saving("stop it, and empty that directory"));
     assert!(!empties_without_saving("save it, and restart it with an empty --data-dir"));
 
     assert!(restarts_without_export("Restart it with --peer {address}"));
@@ -119,6 +127,7 @@ fn all_messages() -> Vec<String> {
     let mut messages = program_string_literals("src/full");
 
     for path in ["src/full/config/mod.rs", "src/full/config/options.rs"] {
+        let earlier_count = messages.len();
         let mut comment = String::new();
         for line in read(path).lines() {
             if let Some(text) = line.strip_prefix("    ///") {
@@ -127,6 +136,7 @@ fn all_messages() -> Vec<String> {
                 messages.push(std::mem::take(&mut comment));
             }
         }
+        assert!(messages.len() > earlier_count, "no option is documented in {path}");
     }
     messages
 }

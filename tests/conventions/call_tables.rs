@@ -96,6 +96,7 @@ fn the_tour_recommends_the_raft_files_of_those_tables() {
     let (_, last_section) = tour.split_once("## Files to read whole").expect("a reading list");
     let (reading_list, _) = last_section.split_once("\n---\n").expect("a footer");
 
+    let mut file_count = 0;
     for CallTableRow { file, .. } in read_call_tables("src/full/consensus/mod.rs").iter().flatten()
     {
         let path = match file.strip_prefix("../") {
@@ -105,7 +106,10 @@ fn the_tour_recommends_the_raft_files_of_those_tables() {
             None => format!("src/full/consensus/{file}"),
         };
         assert!(reading_list.contains(&path), "the reading list lacks {path}");
+        file_count += 1;
     }
+
+    assert!(file_count > 0, "no file was found in the tables");
 }
 
 fn assert_only_table_matches(path: &str) {

@@ -129,7 +129,10 @@ fn each_chapter_quotes_the_store_as_its_patch_leaves_it() {
 #[test]
 fn no_excerpt_shows_a_line_that_the_task_asks_for() {
     for Chapter { page, lesson, starting_point, .. } in chapters() {
-        for excerpt in find_blocks(lesson, "rust") {
+        let excerpts = find_blocks(lesson, "rust");
+
+        assert!(!excerpts.is_empty(), "{page} quotes no code");
+        for excerpt in excerpts {
             let mismatch = find_mismatch(excerpt, starting_point);
             assert_eq!(mismatch, None, "{page} shows a line that the starting point lacks");
         }

@@ -89,6 +89,7 @@ fn side_effects_are_recognized() {
 fn assert_no_side_effects(files: &[PathBuf], permitted_imports: &[&str]) {
     assert!(files.len() > 5, "too few files were found: {files:?}");
 
+    let mut import_count = 0;
     for path in files.iter().filter(|path| !is_test_file(path)) {
         let name = relative_path(path);
         let code = strip_comments_and_tests(&read(path));
@@ -96,12 +97,17 @@ fn assert_no_side_effects(files: &[PathBuf], permitted_imports: &[&str]) {
         // This limits who can see an item, and imports nothing.
         let code = code.replace("pub(in crate::consensus)", "");
 
+        // If nothing is permitted, the search reports every import that it sees.
+        import_count += find_side_effects(&code, &[]).len();
+
         let found = find_side_effects(&code, permitted_imports);
         assert!(found.is_empty(), "{name} uses {found:?}, which {} does not permit", file!());
 
         let leaves_the_folder = path.ends_with("mod.rs") && code.contains("super::");
         assert!(!leaves_the_folder, "{name} must write `crate::` in place of `super::`");
     }
+
+    assert!(import_count > 0, "no import was found in {files:?}");
 }
 
 /// Returns the paths in `code` that are not permitted, and the [`PRELUDE_MACROS`] that it calls.
