@@ -52,7 +52,7 @@ impl ReplicationManager {
     pub(super) fn awaits_returning_member(&self) -> bool {
         let links = self.cluster.links();
         let mut connected = links.values().filter_map(|link| link.peer.connected_id());
-        connected.any(|id| !self.cluster.inbound().has_synced(id))
+        connected.any(|id| !self.cluster.inbound().has_trusted_sync(id))
     }
 
     /// Returns the address of a member that is sending keys which this node has missed.

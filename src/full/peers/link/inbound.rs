@@ -212,8 +212,8 @@ impl InboundTable {
         members.map(|connection| connection.hello.incarnation()).collect()
     }
 
-    /// Returns whether the node `id` is connected, and has sent a whole copy since it connected.
-    pub(crate) fn has_synced(&self, id: NodeId) -> bool {
+    /// Returns whether node `id` has synced on its connection, unless that may be half-open.
+    pub(crate) fn has_trusted_sync(&self, id: NodeId) -> bool {
         let connections = lock(&self.connections);
         let Some(connection) = connections.get(&id) else { return false };
         connection.has_synced && !connection.may_be_half_open.load(Ordering::Relaxed)
