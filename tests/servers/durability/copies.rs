@@ -9,7 +9,8 @@ use std::path::Path;
 
 use crate::common::disk::{self, directory_contents};
 use crate::common::{
-    Node, Tmpfs, assert_like, assert_ok, query, wait_for_reply, wait_until, wait_until_ready,
+    Node, Server, Tmpfs, assert_like, assert_ok, query, wait_for_reply, wait_until,
+    wait_until_ready,
 };
 
 #[test]
@@ -38,15 +39,29 @@ fn a_full_disk_recovers_from_its_reserve_after_a_hard_linked_copy() {
     let saved_contents = directory_contents(&backup);
 
     let server = disk::start(&data, &[]);
-    wait_until("the node has a reserve of its own", || {
-        let reserve = fs::read(data.join("room")).unwrap_or_default();
-        reserve.len() == RESERVE_BYTES && reserve.iter().any(|byte| *byte != 1)
-    });
+    wait_until_reserve_is_replaced(&server, &data);
+    let reserve = fs::read(data.join("room")).unwrap();
+    assert_eq!(reserve.len(), RESERVE_BYTES);
+    assert!(reserve.iter().any(|byte| *byte != 1), "the node has no reserve of its own");
+
     disk.set_full(true);
     assert_like(query(&server, &format!("SET key {}", "v".repeat(20_000))), "…outcome unknown…");
 
     wait_for_reply(&server, "SET key new", "OK");
     assert!(directory_contents(&backup) == saved_contents, "the backup has changed");
+}
+
+/// Waits until the compaction thread has finished its first job, which is to replace the reserve.
+///
+/// The file `room` does not show that. After writing it, the thread checks that the disk still has
+/// some space, and gives the reserve up if it has none. But the same thread later notes each fsync
+/// in the file `recent`.
+fn wait_until_reserve_is_replaced(server: &Server, data: &Path) {
+    let read_note = || fs::read(data.join("recent")).unwrap_or_default();
+
+    let earlier_note = read_note();
+    assert_ok(server, "SET other value");
+    wait_until("the compaction thread notes the fsync", || read_note() != earlier_note);
 }
 
 /// Checks that a running `original` changes no file of a hard-linked `backup`, and that the backup
