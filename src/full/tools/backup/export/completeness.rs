@@ -12,7 +12,8 @@
 //!
 //! A member that has just reconnected needs a moment to send the keys that it accepted meanwhile.
 //! The checks wait for it, as a flush does. After the wait, it counts as a gap only if its keys are
-//! still arriving. A member that cannot dial back would otherwise fail every export.
+//! still arriving. A member that cannot dial back would otherwise fail every export. But if no peer
+//! can dial the node, it turns unready after a few seconds, and then only `--stale` succeeds.
 //!
 //! A node that has synced can fall behind again. In eventual mode, a node whose disk is full or has
 //! failed still serves reads, but stores none of the values that its peers accept. It cannot tell
