@@ -8,9 +8,9 @@ use kvstore::internals::base::cluster_time_ms;
 
 use crate::common::{
     FAULT_INJECTION, MIB, NIL, Node, RaftCluster, Server, WAIT_TIMEOUT, assert_has, assert_ok,
-    assert_within, encode_pipeline, export, get, http, measure_with_retries, metric, put_keys,
-    query, replicate, replication_number, resident_bytes, start_linked, wait_for_peer_state,
-    wait_for_reply, wait_for_value, wait_until,
+    assert_within, encode_pipeline, export, get, http, measure_with_retries, metric, poll_within,
+    put_keys, query, replicate, replication_number, resident_bytes, start_linked,
+    wait_for_peer_state, wait_for_reply, wait_for_value, wait_until,
 };
 
 /// The length of each value in the tests with many keys.
@@ -181,7 +181,7 @@ fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory_full_si
     // A tenth of the 140 MB that the values take.
     const REMAINING_BYTES_MAX: f64 = 14e6;
     // A node that is alone keeps tombstones for its first 90 seconds.
-    const FREEING_SECS_MAX: u64 = 180;
+    const FREEING_TIMEOUT: Duration = Duration::from_secs(180);
 
     for node in [Node::memory(), Node::raft().with(&["--fsync=never"])] {
         let node = node.start();
@@ -192,12 +192,9 @@ fn a_million_simultaneous_expiries_delay_no_client_and_free_their_memory_full_si
             |latencies| latencies.during <= 2 * latencies.before.max(NOISE),
         );
 
-        // This takes too long for `wait_until`.
-        let expired_at = Instant::now();
-        while metric(&node, "memory_used_bytes") > REMAINING_BYTES_MAX {
-            assert_within(FREEING_SECS_MAX, expired_at);
-            thread::sleep(Duration::from_secs(1));
-        }
+        poll_within(FREEING_TIMEOUT, "the memory is freed", || {
+            (metric(&node, "memory_used_bytes") <= REMAINING_BYTES_MAX).then_some(())
+        });
     }
 }
 

@@ -30,8 +30,8 @@ const RECORD_BYTES: usize = HEADER_BYTES + 7 + 1;
 /// How long tombstones may stay while all links keep up with the writes.
 const GC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same after a link's queue has overflowed. The link catches up in an anti-entropy round, and
-/// collection needs a second one. If the first was slow, the pause between them lasts a minute.
+/// The same after a link's queue has overflowed. That changes the view, and the new view waits for
+/// an anti-entropy round on every link. After a slow round, a link pauses for up to a minute.
 const GC_TIMEOUT_AFTER_OVERFLOW: Duration = Duration::from_secs(120);
 
 /// A has just started and knows no peer, but B may be about to dial it. If A concluded that a node
