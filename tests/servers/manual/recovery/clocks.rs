@@ -89,8 +89,8 @@ fn a_value_that_loses_to_a_future_record_is_rescued() {
     ledger.set(&healthy, "latest", "later");
 
     procedure.step(1).assert_says("Export each running node");
-    operator.set_saved_name(&healthy, "healthy");
-    operator.run(&healthy, &Passage::section("Saving nodes").step(1).block()).success();
+    operator.export(&healthy);
+    let earlier_export = operator.export_name(&healthy);
 
     operator.set_word("NAME", "shop");
     let collector = operator.start_server(&ahead, &procedure.step(2).block());
@@ -101,7 +101,7 @@ fn a_value_that_loses_to_a_future_record_is_rescued() {
     assert_eq!(get(&nodes[0], "latest").as_deref(), Some("future"));
 
     procedure.step(6).assert_says("[Rescuing keys] with the copies from step 1");
-    let trial = operator.test_backup("healthy.export").expect("the export is intact");
+    let trial = operator.test_backup(&earlier_export).expect("the export is intact");
     operator.rescue_keys(trial, &nodes[0], &ledger);
     operator.check(&procedure.step(7), &nodes, &ledger);
 }

@@ -8,7 +8,9 @@
 //! The tests take their commands and options from the page. They also name the words of each step
 //! that they carry out in Rust, so they fail if a step is removed or moved.
 //!
-//! The tests with clusters are ignored by default, and run weekly: `.ci/run recovery`.
+//! Most tests with clusters are ignored by default, and run weekly: `.ci/run recovery`. The quick
+//! tests in `consensus/remedies.rs` and `replication/remedies.rs` follow the page too, with the
+//! items that this module exports.
 //!
 //! [`Ledger`]: ledger::Ledger
 
@@ -23,3 +25,8 @@ mod raft;
 mod rejoining;
 mod rescue;
 mod saving;
+
+pub use self::operator::{Operator, corrupt};
+pub use self::page::Passage;
+pub use self::raft::{force_best_survivor, move_to_kept_cluster};
+pub use self::rejoining::{start_afresh, start_copy_afresh};

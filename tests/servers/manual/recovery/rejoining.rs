@@ -77,9 +77,7 @@ fn a_copy_of_a_running_member_rejoins_and_its_original_stays_a_member() {
         let mut copy = original.copy().start();
         wait_for_peers(&copy, "copied data directory");
 
-        operator.save(&procedure().step(2), slice::from_mut(&mut copy));
-        procedure().step(3).assert_says("a copy and you keep its twin");
-        restart_empty(&operator, slice::from_mut(&mut copy), &healthy);
+        start_copy_afresh(&mut operator, &mut copy, &healthy);
 
         ledger.write_batch(&original, "second");
         operator.check(&procedure().step(6), &[healthy, original, copy], &ledger);
@@ -113,8 +111,7 @@ fn a_copy_rejoins_with_its_own_writes_although_its_original_is_the_only_other_no
         wait_for_peers(&original, "two running nodes have the id");
 
         procedure().assert_says("or else the original. The node that you keep counts as healthy");
-        operator.save(&procedure().step(2), slice::from_mut(&mut copy));
-        restart_empty(&operator, slice::from_mut(&mut copy), &original);
+        start_copy_afresh(&mut operator, &mut copy, &original);
         rescue_from_export(&mut operator, &copy, &original, &ledger);
 
         operator.check(&procedure().step(6), &[original, copy], &ledger);
@@ -257,7 +254,7 @@ fn a_diverged_node_rejoins_although_it_cannot_be_exported() {
     wait_until_not_ready(&diverged, "Raft log has diverged");
 
     start_afresh(&mut operator, slice::from_mut(&mut diverged), &others[0]);
-    let export = format!("{}.export", operator.saved_name(&diverged));
+    let export = operator.export_name(&diverged);
     assert!(operator.test_backup(&export).is_none());
 
     procedure().step(5).assert_says("with its saved directory if");
@@ -420,6 +417,13 @@ pub fn start_afresh(operator: &mut Operator, nodes: &mut [Node], healthy: &Node)
     }
 }
 
+/// Follows steps 2 to 4 for a copy whose twin stays a member.
+pub fn start_copy_afresh(operator: &mut Operator, copy: &mut Node, healthy: &Node) {
+    operator.save(&procedure().step(2), slice::from_mut(copy));
+    procedure().step(3).assert_says("a copy and you keep its twin");
+    restart_empty(operator, slice::from_mut(copy), healthy);
+}
+
 /// Follows step 3 for `node`, which is stopped.
 pub fn remove_old_ids(operator: &mut Operator, node: &Node, healthy: &Node) {
     let step = procedure().step(3);
@@ -455,7 +459,8 @@ fn restart_empty(operator: &Operator, nodes: &mut [Node], healthy: &Node) {
     start_with_seed(nodes, healthy);
 }
 
-fn start_with_seed(nodes: &mut [Node], seed: &Node) {
+/// Adds `seed` to the seeds of each node, starts the node, and waits until it is ready.
+pub fn start_with_seed(nodes: &mut [Node], seed: &Node) {
     for node in nodes {
         node.seeds.push(seed.address());
         node.restart();
@@ -467,7 +472,7 @@ fn start_with_seed(nodes: &mut [Node], seed: &Node) {
 fn rescue_from_export(operator: &mut Operator, node: &Node, healthy: &Node, known: &Ledger) {
     procedure().step(5).assert_says("Follow [Rescuing keys] with its `SAVED.export`");
 
-    let export = format!("{}.export", operator.saved_name(node));
+    let export = operator.export_name(node);
     let trial = operator.test_backup(&export).expect("the export is intact");
     operator.rescue_keys(trial, healthy, known);
 }

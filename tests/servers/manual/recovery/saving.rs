@@ -42,7 +42,7 @@ fn saved_data_survives_an_incomplete_copy_and_a_second_attempt() {
     assert_ne!(operator.run(&node, &procedure.step(3).block()).code, Some(0));
 
     // Both the export and the directory still have the data.
-    let export = format!("{}.export", operator.saved_name(&node));
+    let export = operator.export_name(&node);
     ledger.wait_until_stored(&operator.test_backup(&export).expect("the export is intact"));
     operator.try_again(slice::from_mut(&mut node));
     node.restart();
