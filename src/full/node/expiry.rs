@@ -12,6 +12,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use super::Node;
 use super::memory_limit::MemoryLimit;
 use crate::base::metrics::{self, Metrics};
 use crate::base::thread_group::ThreadGroup;
@@ -24,6 +25,24 @@ const PASS_INTERVAL: Duration = Duration::from_millis(500);
 /// A step is followed by a pause only if it took longer than this. Checking a shard in which
 /// nothing has expired takes less.
 const THROTTLE_THRESHOLD: Duration = Duration::from_micros(20);
+
+/// Makes room on a node with `--max-memory`, before it serves clients.
+///
+/// Recovery loads expired values too, and they may fill the limit. The node would refuse writes
+/// until [`run`] gets to them, and meanwhile its links would fill its peers with those values.
+/// If the node may not remove them yet, for lack of a confirmed clock or of a Raft election, this
+/// leaves them to [`run`].
+pub(super) fn run_first_pass(node: &Node) {
+    if node.memory_limit.is_none() {
+        return;
+    }
+
+    let mut shards = 0..SHARDS;
+    while !shards.is_empty() {
+        let count = node.replicator.expire(node, &mut shards, Pace::Urgent);
+        metrics::add(&node.metrics.expired, count as u64);
+    }
+}
 
 /// Visits the shards again and again, until `threads` is cancelled. `expire_next` takes one step,
 /// as [`Replicator::expire`](super::mode::Replicator::expire) describes.
@@ -69,7 +88,7 @@ pub(crate) mod tests {
     use crate::base::clock::cluster_time_ms;
     use crate::command::operation::Operation;
     use crate::config::Configuration;
-    use crate::node::{ConnectionState, Node, Record, Version};
+    use crate::node::{ConnectionState, Record, Version};
     use crate::store::digest::{key_hash, shard_of};
     use crate::store::tests::fill_and_search_first_shard;
 
@@ -133,6 +152,22 @@ pub(crate) mod tests {
         }
 
         assert_only_live_is_readable(&node, &mut ConnectionState::default());
+    }
+
+    /// Without a limit, expired values refuse no write, so they must not delay the start.
+    #[test]
+    fn only_a_node_with_a_memory_limit_removes_values_before_it_serves() {
+        let version = Version { time: 1, origin: 1 };
+        let expired = Record { version, key: b"k", value: Some(b"v"), expiry_ms: Some(1) };
+
+        for (memory_bytes_max, removed_count) in [(0, 0), (100_000, 1)] {
+            let node = Node::new(Configuration { memory_bytes_max, ..Configuration::default() });
+            node.store.apply_record(&expired);
+
+            run_first_pass(&node);
+
+            assert_eq!(metrics::read(&node.metrics.expired), removed_count);
+        }
     }
 
     #[test]

@@ -334,6 +334,7 @@ impl Node {
     pub fn start(self: &Arc<Self>, listening: SocketAddr) -> Result<()> {
         self.check_configuration()?;
         Arc::clone(&self.replicator).start(self, listening)?;
+        expiry::run_first_pass(self);
 
         let node = Arc::clone(self);
         self.threads.spawn("expiry", move || {

@@ -18,6 +18,7 @@
 //! Starting and stopping:
 //!
 //! - A loading server answers probes, and `--check` agrees with a real start: `starting.rs`.
+//! - Expired values do not fill the memory limit after a restart: `restarted_cache.rs`.
 //! - A graceful stop loses no acknowledged write: `stopping.rs`.
 //! - `SIGTERM` and `SIGINT` start a graceful stop: `signals.rs`.
 //! - One command runs several nodes, which can fail one by one: `local_cluster.rs`.
@@ -60,6 +61,7 @@ mod parsers;
 mod protected;
 mod random_joins;
 mod reply_guarantees;
+mod restarted_cache;
 mod saved_data;
 mod script_advice;
 mod signals;
