@@ -178,25 +178,58 @@ fn one_command_shows_a_document_on_a_terminal_as_it_is_written() {
     assert_eq!(show_on_terminal(&server, "GET k"), "a\tb\\c\nsecond\nhidden\\rby this \\xff\n");
 }
 
-/// A loop that deletes the listed keys would otherwise delete `users`.
+/// A loop that deletes the listed keys would otherwise delete `users`, and a script that reads the
+/// output of `MGET` would take it for the value of the next key.
 #[test]
-fn a_listed_key_takes_one_line() {
-    for (key, line) in [
+fn an_item_of_any_list_takes_one_line() {
+    const NESTED: &str = "EVAL return{1,{{redis.call(ARGV[1],KEYS[1])},2}} 1 k GET";
+
+    for (text, line) in [
         ("tmp\nusers", r#""tmp\nusers""#),
         ("tmp\rusers", r#""tmp\rusers""#),
+        ("tmp \"a\"\\n\r\n", r#""tmp \"a\"\\n\r\n""#),
         ("tmp \"a\"\t\\n", "tmp \"a\"\t\\n"),
     ] {
         let server = Server::start(&[]);
-        server.connect().set(key, "1");
+        server.connect().set(text, "1");
+        server.connect().set("k", text);
 
-        run_client(server.port, "keys tmp*").expect(0, &format!("{line}\n"), "");
-        run_client(server.port, "SCAN 0 COUNT 100000").expect(0, &format!("0\n{line}\n"), "");
-        run_client(server.port, "--raw KEYS tmp*").expect(0, &format!("{key}\n"), "");
+        for (command, output) in [
+            ("keys tmp*", "ITEM\n"),
+            ("SCAN 0 MATCH tmp* COUNT 100000", "0\nITEM\n"),
+            ("MGET k missing k", "ITEM\nNOT_FOUND\nITEM\n"),
+            (NESTED, "1\nITEM\n2\n"),
+        ] {
+            let raw_command = format!("--raw {command}");
+            run_client(server.port, command).expect(0, &output.replace("ITEM", line), "");
+            run_client(server.port, &raw_command).expect(0, &output.replace("ITEM", text), "");
+        }
 
-        // The same text as a value is not quoted.
-        server.connect().set("k", key);
-        run_client(server.port, "GET k").expect(0, &format!("{key}\n"), "");
+        // A single value is no list, and stays exact.
+        for command in ["GET k", "EVAL return(redis.call(ARGV[1],KEYS[1])) 1 k GET"] {
+            run_client(server.port, command).expect(0, &format!("{text}\n"), "");
+        }
     }
+}
+
+/// A transaction needs several commands, so its results appear only in the numbered format.
+#[test]
+fn a_result_of_a_piped_transaction_takes_one_line() {
+    let server = Server::start(&[]);
+    server.connect().set("k", "a\nb");
+
+    let output = pipe(&server, "MULTI\nGET k\nMGET k\nEXEC\n");
+
+    output.expect(0, "…\n  1) \"a\\nb\"\n  2) \n    1) \"a\\nb\"\n", "");
+}
+
+/// These items are not quoted, so they must have lost their line breaks at the server.
+#[test]
+fn a_status_or_an_error_in_a_list_takes_one_line() {
+    let server = Server::start(&[]);
+    let mut client = client_command(&server, "EVAL return{{ok=ARGV[1]},{err=ARGV[1]}} 0");
+
+    run(client.arg("ERR a\nb\rc"), "").expect(0, "ERR a b c\nERR a b c\n", "");
 }
 
 /// Runs one command in a terminal, and returns what that shows. The shell interprets `command`.

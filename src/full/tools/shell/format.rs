@@ -64,15 +64,19 @@ impl Destination {
     }
 }
 
-/// Like [`format_raw`], but quotes a key that has a line break. A loop that deletes the listed keys
-/// would take its lines for the names of other keys.
-pub(super) fn format_keys(response: &Response) -> Vec<u8> {
-    match response {
-        Response::Array(items) => items.iter().flat_map(format_keys).collect(),
-        Response::Bulk(key) if key.contains(&b'\n') || key.contains(&b'\r') => {
-            format!("{}\n", quote_for_terminal(key)).into_bytes()
+/// Like [`format_raw`], but quotes a list's item that has a line break. A script would take its
+/// lines for further items: for other keys to delete, or for the values of the next keys.
+pub(super) fn format_lines(response: &Response) -> Vec<u8> {
+    let Response::Array(items) = response else { return format_raw(response) };
+    items.iter().flat_map(format_item).collect()
+}
+
+fn format_item(item: &Response) -> Vec<u8> {
+    match item {
+        Response::Bulk(text) if text.contains(&b'\n') || text.contains(&b'\r') => {
+            format!("{}\n", quote_for_terminal(text)).into_bytes()
         }
-        other => format_raw(other),
+        other => format_lines(other),
     }
 }
 

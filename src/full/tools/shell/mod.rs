@@ -25,7 +25,7 @@ pub(super) use self::piped::backup_keys::read_backup_keys;
 use std::io::{self, IsTerminal, Write};
 
 use self::format::{
-    Destination, describe_null, format_keys, format_raw, format_reply, has_set_option,
+    Destination, describe_null, format_lines, format_raw, format_reply, has_set_option,
 };
 use self::help::{show_help, unknown_command_text, usage_line};
 use self::leader::describe_leader;
@@ -100,9 +100,8 @@ pub fn suggest_command_name(name: &[u8]) -> Option<&'static str> {
 ///
 /// If `args` is empty.
 pub fn run_once(client: &mut Client, args: &[Vec<u8>]) -> Result<bool> {
-    let lists_keys = matches!(args[0].to_ascii_uppercase().as_slice(), b"KEYS" | b"SCAN");
     run_command(client, args, |response| {
-        let output = if lists_keys { format_keys(response) } else { format_raw(response) };
+        let output = format_lines(response);
         Destination::of_stdout().escape_lines(output)
     })
 }
