@@ -192,14 +192,14 @@ impl Passwords {
                  once, so with --nodes or --demo, use a regular file or KVSTORE_PASSWORD"
             ))),
             [] => Err(Error::Usage(format!("the password file {name} is empty"))),
-            [line] if !line.starts_with(SECOND_MARK) => {
+            [line] if !has_mark(line) => {
                 let untrimmed = line.trim_suffix(b"\r");
                 let trimmed = line.trim_ascii_end();
                 let second = (untrimmed != trimmed).then(|| untrimmed.to_vec());
                 Ok(Passwords { first: Some(trimmed.to_vec()), second })
             }
             [first, second]
-                if !first.starts_with(SECOND_MARK)
+                if !has_mark(first)
                     && let Some(second) = parse_second_password(second) =>
             {
                 let first = first.trim_ascii_end();
@@ -214,6 +214,12 @@ impl Passwords {
     }
 }
 
+/// Returns whether the mark is anywhere in `text`. If a file lacks its last line ending,
+/// `echo "also: NEW" >> FILE` makes the line `OLDalso: NEW`, which no peer has as its password.
+fn has_mark(text: &[u8]) -> bool {
+    text.windows(SECOND_MARK.len()).any(|part| part == SECOND_MARK)
+}
+
 /// Returns whether the first word of `line` is `#`. A password such as `#x7Qp` is no comment.
 fn is_comment(line: &[u8]) -> bool {
     line.trim_ascii_start().split(u8::is_ascii_whitespace).next() == Some(b"#")
@@ -222,7 +228,7 @@ fn is_comment(line: &[u8]) -> bool {
 /// Returns the password in a line such as `also: secret`, or `None` if it is any other line.
 fn parse_second_password(line: &[u8]) -> Option<&[u8]> {
     let password = line.strip_prefix(SECOND_MARK)?.trim_ascii();
-    (!password.is_empty() && !is_comment(password)).then_some(password)
+    (!password.is_empty() && !is_comment(password) && !has_mark(password)).then_some(password)
 }
 
 /// Logs a warning if users other than its owner and group have access to a password file.
@@ -305,6 +311,13 @@ mod tests {
             "a\nAlso: b",
             "a\nalso: b\nalso: c",
             "#live\na\nalso: b",
+            // The mark is indented, or was appended to a line that had no ending.
+            " also: a",
+            "aalso: b\n",
+            "a also:b",
+            "a\ralso: b\n",
+            "aalso: b\nalso: b\n",
+            "a\nalso: balso: c\n",
         ] {
             assert!(
                 read_file(content).is_err_and(|reason| reason.contains("'also:'")),
