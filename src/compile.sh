@@ -12,8 +12,11 @@ if [ -x "$binary" ] && [ -e "$stamp" ]; then
     # Cargo goes by modification times, so it misses `mv node.rs.bak node.rs`. Look for a file that
     # has changed after a build (-cnewer), but seems older (! -newer). That build may be our last good
     # one (the stamp), one by hand (the binary), or one that failed (it has still changed target/).
+    # BusyBox's find has no -cnewer, so there we compare the modification (%Y) and change (%Z) times.
     restored=$(find src Cargo.toml Cargo.lock -cnewer "$stamp" ! -newer "$stamp" \
-        -o -cnewer "$binary" ! -newer "$binary" -o -cnewer target ! -newer target 2>/dev/null)
+        -o -cnewer "$binary" ! -newer "$binary" -o -cnewer target ! -newer target 2>/dev/null ||
+        find src Cargo.toml Cargo.lock -exec stat -c '%Y %Z' {} + |
+        awk -v built="$(stat -c %Y "$stamp")" '$2 > built && $1 < $2')
     [ -z "$restored" ] || touch -c "$folder/main.rs" "$folder/lib.rs"
     [ -n "$(find src Cargo.toml Cargo.lock -newer "$stamp")" ] || exit 0
 else
@@ -22,9 +25,10 @@ else
 fi
 
 # The stamp gets the time of the build's start, so that an edit during the build causes another.
-mkdir -p target && touch "$stamp.$$" || exit
-trap 'rm -f "$stamp.$$"' EXIT INT
+# Cargo must be the one to create target/, or it does not tell backup tools to skip that folder.
+if [ -d target ]; then started=$stamp.$$ && touch "$started"; else started=$(mktemp); fi || exit
+trap 'rm -f "$started"' EXIT INT
 # rustup installs cargo here, but the directory is not in PATH until the next login.
 PATH=$PATH:$HOME/.cargo/bin
 cargo build --release --bin "$program" ${features:+"$features"} --target-dir target &&
-    mv -f "$stamp.$$" "$stamp"
+    mv -f "$started" "$stamp"

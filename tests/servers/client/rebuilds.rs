@@ -4,13 +4,16 @@
 //! What Cargo considers up to date is a part of this, so the tests build a package of a few lines
 //! with the real Cargo.
 
-use std::fs;
 use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::run_scripts::run_with_fake_cargo;
-use crate::common::{Output, in_threads, is_like, repository, run, shell_quote, wait_until};
+use super::run_scripts::{STAMP, run_with_fake_cargo};
+use crate::common::{
+    Output, have, in_threads, is_like, repository, require, run, shell_quote, wait_until,
+};
 
 /// Keeps the original in `backup` and in `src.bak`, with an old modification time, and then edits
 /// the program.
@@ -60,6 +63,38 @@ fn check_undo(undo: &str) {
 
     checkout.start().expect(0, "original", COMPILES);
     checkout.start().expect(0, "original", "");
+}
+
+/// On Alpine, BusyBox provides the shell and all tools. Its `find` cannot compare change times.
+#[test]
+fn an_edit_can_be_undone_with_the_tools_of_busybox() {
+    // BusyBox compares whole seconds, and the clock for files lags by some milliseconds.
+    const VISIBLE_AGE: Duration = Duration::from_millis(1_100);
+    require!(have("busybox", "busybox"));
+
+    in_threads(3, |index| {
+        let checkout = Checkout::build_edited();
+        let root = checkout.root.path();
+        checkout.run_shell("mkdir tools; busybox --install -s tools");
+        let path = format!("{}:{}", root.join("tools").display(), env::var("PATH").unwrap());
+        let start = || run(checkout.command().env("PATH", &path), "");
+        start().expect(0, "edited", "");
+
+        let built_at = fs::metadata(root.join(STAMP)).unwrap().modified().unwrap();
+        wait_until("the build is past", || built_at.elapsed().is_ok_and(|age| age > VISIBLE_AGE));
+        checkout.run_shell([MOVE_BACK, COPY_BACK, RESTORE_SRC][index]);
+
+        start().expect(0, "original", COMPILES);
+        start().expect(0, "original", "");
+    });
+}
+
+/// Backup tools would otherwise copy gigabytes. Cargo tags only a folder that it has created.
+#[test]
+fn the_first_build_tags_its_folder_as_a_cache() {
+    let checkout = Checkout::build_edited();
+
+    assert!(checkout.root.path().join("target/CACHEDIR.TAG").exists());
 }
 
 #[test]

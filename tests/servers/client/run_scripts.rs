@@ -19,7 +19,7 @@ use crate::common::{
 const SCRIPT_NAMES: [&str; 2] = ["run_server.sh", "run_client.sh"];
 
 /// The file whose time tells the scripts when they last built the full server.
-const STAMP: &str = "target/kvstore.built";
+pub(super) const STAMP: &str = "target/kvstore.built";
 
 #[test]
 fn the_scripts_work_from_any_folder_and_through_links() {
@@ -107,7 +107,7 @@ fn after_a_command_the_version_option_is_refused_or_is_a_key_or_a_value() {
 /// A reader can check at a glance what a script does before running it.
 #[test]
 fn the_scripts_are_short() {
-    for (name, lines_max) in [("run_server.sh", 9), ("run_client.sh", 9), ("src/compile.sh", 30)] {
+    for (name, lines_max) in [("run_server.sh", 9), ("run_client.sh", 9), ("src/compile.sh", 34)] {
         let line_count = fs::read_to_string(repository().join(name)).unwrap().lines().count();
         assert!(line_count <= lines_max, "{name} has {line_count} lines");
     }
