@@ -112,8 +112,7 @@ fn give_advice(server: &NodeServer, finds_neighbours: bool, log: &LogQueue) -> R
         spawn("seeds", move || default_seeds::explain_separate_neighbours(&node))?;
     }
 
-    let passwords = &server.node.configuration.passwords;
-    if let Some(advice) = terminal_log::advice_at_start(server.address, passwords) {
+    if let Some(advice) = terminal_log::advice_at_start(server.address, &server.node) {
         log.clone().write_all(advice.as_bytes())?;
     }
     Ok(())

@@ -12,10 +12,10 @@ use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 
 use super::default_seeds::is_script_port;
-use crate::base::passwords::Passwords;
 use crate::base::platform::is_in_foreground_of_stderr;
 use crate::base::steps;
 use crate::config::options::{ServerOptions, local_node_address};
+use crate::node::Node;
 
 /// Tells a node of a local cluster that its log ends up at a terminal, although its own stderr is a
 /// pipe to the supervisor.
@@ -28,6 +28,9 @@ pub(super) const VERBOSE_HINT: &str = "To see each write in this terminal, start
 pub(super) const PASSWORD_HINT: &str =
     "Clients need the password. In a browser, sign in as the user \"default\"";
 
+/// What a person is told by a node that would otherwise look like a part of a cluster.
+const PEER_HINT: &str = "This node looks for no other. To join one, start with --peer HOST:PORT";
+
 /// Returns whether the log's lines get the short prefix.
 pub fn has_short_prefix() -> bool {
     let is_relayed = env::var_os(RELAYED_TO_TERMINAL_VAR).is_some();
@@ -36,7 +39,7 @@ pub fn has_short_prefix() -> bool {
 
 /// Returns the lines that a person gets from a node that has begun to listen at `address`. The
 /// nodes of a local cluster leave that to their supervisor.
-pub fn advice_at_start(address: SocketAddr, passwords: &Passwords) -> Option<String> {
+pub fn advice_at_start(address: SocketAddr, node: &Node) -> Option<String> {
     if !is_read_by_person() {
         return None;
     }
@@ -46,10 +49,21 @@ pub fn advice_at_start(address: SocketAddr, passwords: &Passwords) -> Option<Str
     if !steps::are_on() {
         advice += &format!("{VERBOSE_HINT}\n");
     }
-    if passwords.is_set() {
+    if node.configuration.passwords.is_set() {
         advice += &format!("{PASSWORD_HINT}\n");
     }
+    if is_alone_in_eventual_mode(node) {
+        advice += &format!("{PEER_HINT}\n");
+    }
     Some(advice)
+}
+
+/// Returns whether `node` has no seed, guess or member. A Raft node that has none has formed a
+/// cluster of one, and `--peer` would not make it join another.
+fn is_alone_in_eventual_mode(node: &Node) -> bool {
+    let has_seeds = !node.configuration.replication.seeds.is_empty();
+    let has_guesses = node.settings.group.is_some();
+    !node.configuration.raft.is_on && !has_seeds && !has_guesses && node.peers().is_empty()
 }
 
 /// Returns whether a server that `run_server.sh` has started logs its writes without `--verbose`.
