@@ -50,7 +50,7 @@ pub enum CliCommand {
     Client(ClientArguments),
     /// Measure a server's throughput and latency, with keys of its own that it then deletes
     Bench(BenchOptions),
-    /// Back up a node's data to stdout as SET commands, for kvstore client or redis-cli --pipe
+    /// Back up a node's data to stdout as SET commands, which kvstore client restores
     Export(ExportOptions),
     /// Print a data directory or a backup as text, for reading; to make a backup, use export
     Inspect {

@@ -123,7 +123,7 @@ const EXPORT_PAGE: HelpPage = HelpPage {
         ("kvstore export > new && mv new backup", "Back up the node on port 8080"),
         ("kvstore client < backup", "Restore it over current values"),
         ("kvstore export | kvstore client localhost:9000", "Copy its data to another node"),
-        ("kvstore export | redis-cli --pipe", "Copy its data to Redis"),
+        ("kvstore export | kvstore client 6379", "Copy its data to Redis"),
     ],
     groups: &[
         ("What to export", &["database", "stale"]),
