@@ -10,13 +10,15 @@ use std::process::{Command, Stdio};
 use kvstore::client::Response;
 use tempfile::TempDir;
 
+use crate::common::sources::read;
 use crate::common::{
     ChildGuard, FAULT_INJECTION, Node, PASSWORD, RaftCluster, Server, WAIT_TIMEOUT, assert_has,
-    assert_like, code_blocks, encode_pipeline, have, poll, query, require, run, start_in_memory,
+    assert_like, encode_pipeline, find_block, have, poll, query, require, run, start_in_memory,
     under_load, wait_for_text, wait_until,
 };
 
 const MANUAL_PAGE: &str = "src/book/manual/balancing.md";
+const MANUAL_CONFIGURATION: &str = "src/book/manual/deploy/haproxy.conf";
 
 /// A configuration with one proxy for each kind of health check. `redis` sends `PING`, `http` gets
 /// `/readyz`, and `named` gets `/readyz` with a `Host` that no node knows.
@@ -133,8 +135,8 @@ fn the_documented_check_sends_all_clients_to_the_leader() {
     require!(have("haproxy", "haproxy"));
     let cluster = RaftCluster::start_patient(3, WAIT_TIMEOUT);
     let ports = [0, 1, 2].map(|index| cluster[index].port);
-    let blocks = code_blocks(MANUAL_PAGE, "haproxy");
-    let configuration = blocks[0].replace("option httpchk GET /readyz", &blocks[1]);
+    let check = find_block(MANUAL_PAGE, "haproxy", "kvstore_raft_is_leader");
+    let configuration = read(MANUAL_CONFIGURATION).replace("option httpchk GET /readyz", &check);
 
     let proxy = HaProxy::start_on_ports(configuration, ports);
 
@@ -215,7 +217,7 @@ impl HaProxy {
     /// Starts the manual's proxy, which is named `kvstore`, in front of the nodes at `ports`.
     /// Each node is named after its port.
     fn start_as_documented(ports: [u16; 3]) -> HaProxy {
-        HaProxy::start_on_ports(code_blocks(MANUAL_PAGE, "haproxy").remove(0), ports)
+        HaProxy::start_on_ports(read(MANUAL_CONFIGURATION), ports)
     }
 
     /// Like [`Self::start_as_documented`], for a variant of the manual's configuration.

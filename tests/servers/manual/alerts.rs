@@ -1,14 +1,27 @@
-//! Checks the alerts and the dashboard of `src/book/manual/metrics.md` with Prometheus's
-//! `promtool`.
+//! Checks the configuration, the alerts and the dashboard that `src/book/manual/metrics.md` offers
+//! for Prometheus, with its `promtool`.
 
 use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::common::{Node, code_blocks, have, http, repository, require, run};
+use crate::common::sources::read;
+use crate::common::{Node, assert_has, have, http, repository, require, run};
 
-/// `alerts.yaml` has sample series, and the alerts that each must raise.
+const CONFIGURATION: &str = "src/book/manual/deploy/prometheus.yaml";
+const ALERTS: &str = "src/book/manual/deploy/alerts.yaml";
+
+#[test]
+fn the_configuration_is_valid_and_loads_the_alerts() {
+    require!(have("promtool", "prometheus"));
+    let mut check = Command::new("promtool");
+    check.args(["check", "config"]).arg(repository().join(CONFIGURATION));
+
+    assert_has(run(&mut check, "").success(), ALERTS);
+}
+
+/// The `alerts.yaml` beside this file has sample series, and the alerts that each must raise.
 #[test]
 fn the_alerts_fire_and_the_queries_of_the_dashboard_are_valid() {
     require!(have("promtool", "prometheus"));
@@ -99,9 +112,9 @@ fn dashboard_queries() -> Vec<String> {
     queries
 }
 
-/// Returns the page's alerts, followed by a recording rule for each query of the dashboard.
+/// Returns the manual's alerts, followed by a recording rule for each query of the dashboard.
 fn alerts_and_dashboard_as_rules() -> String {
-    let mut rules = code_blocks("src/book/manual/metrics.md", "yaml").remove(0);
+    let mut rules = read(ALERTS);
     for (number, query) in dashboard_queries().iter().enumerate() {
         rules += &format!("      - {{record: 'panel:{number}', expr: '{query}'}}\n");
     }

@@ -1,4 +1,4 @@
-# Series of several servers, and which alerts of src/book/manual/metrics.md they give.
+# Series of several servers, and which rules of src/book/manual/deploy/alerts.yaml they give.
 rule_files: [rules.yaml]
 evaluation_interval: 30s
 tests:
