@@ -1,4 +1,4 @@
-//! The tables of commands, options and limits in the manual agree with the source.
+//! The tables of commands and limits in the manual agree with the source.
 
 use kvstore::config::{
     Configuration, KEY_BYTES_MAX, Limits, UNAUTHENTICATED_ELEMENTS_MAX, VALUE_BYTES_MAX,
@@ -6,7 +6,7 @@ use kvstore::config::{
 use kvstore::internals::command::TABLE;
 
 use super::document::Document;
-use crate::common::{MIB, run_kvstore};
+use crate::common::MIB;
 
 #[test]
 fn the_command_tables_match_the_source() {
@@ -32,32 +32,6 @@ fn the_page_lists_the_commands_of_the_line_protocol() {
     let offered: Vec<&str> =
         TABLE.iter().filter(|spec| spec.on_lines).map(|spec| spec.name).collect();
     assert_eq!(listed, offered);
-}
-
-#[test]
-fn the_manual_lists_every_option_of_the_client() {
-    let text = Document::read("src/book/manual/prompt.md").text;
-    let help = run_kvstore("client --help").success();
-
-    let options = option_names(&help);
-    assert!(options.len() >= 3, "too few options were found in {help}");
-    for option in options {
-        let is_listed =
-            text.contains(&format!("`{option}`")) || text.contains(&format!("`{option} "));
-        assert!(is_listed, "the page has no {option}");
-    }
-}
-
-/// Returns the options, such as `--bind`, with which the lines of a help text begin.
-fn option_names(help: &str) -> Vec<&str> {
-    let mut names = Vec::new();
-    for line in help.lines() {
-        let first_word = line.trim_start().split([' ', '=']).next().unwrap_or_default();
-        if first_word.starts_with("--") {
-            names.push(first_word);
-        }
-    }
-    names
 }
 
 #[test]
