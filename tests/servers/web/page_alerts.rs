@@ -109,12 +109,24 @@ fn check_that_no_option_is_cut_off(browser: &Browser) {
 
 #[test]
 #[ignore = "drives a browser"]
-fn after_a_change_of_password_the_page_asks_to_log_in_again() {
+fn the_page_asks_to_log_in_again_after_a_change_of_password_but_not_after_a_pause() {
     let Some(browser) = Browser::start() else { return };
     let mut node = Node::memory().env("KVSTORE_PASSWORD", "old").start();
     let port = node.port;
     browser.open_at(&format!("http://default:old@127.0.0.1:{port}/"));
     browser.wait_for_text("#state", "ready");
+
+    // The node resumes while the page is finding out why its poll has timed out.
+    browser.run(
+        "window.states = [];
+         new MutationObserver(() => states.push(byId('state').textContent))
+           .observe(byId('state'), { childList: true });",
+    );
+    node.set_paused(true);
+    browser.wait_until("localNode.error === 'timed out'");
+    node.set_paused(false);
+    browser.wait_until("localNode.error === ''");
+    assert_eq!(browser.eval("states.includes('logged out')"), false);
 
     node.kill();
     let _restarted = Node::memory().on_port(port).env("KVSTORE_PASSWORD", "new").start();

@@ -92,12 +92,22 @@ fn a_seed_that_has_never_answered_is_named_but_has_no_column() {
 fn a_seed_that_refuses_is_not_said_to_be_missing() {
     let Some(browser) = Browser::start() else { return };
     let stranger = Server::start(&["--cluster", "other"]);
-    let server = Server::start(&["--peer", &format!("localhost:{}", stranger.port)]);
+    let server = Node::memory().peer(stranger.port).start();
 
-    browser.open(server.port);
-    browser.wait_until("byId('alerts').textContent.includes('belongs to cluster')");
+    // Without `--bootstrap-expect`, each of these waits for the other to have a cluster.
+    let port = free_port();
+    let raft_node = Node::raft().peer(port).start();
+    let _raft_seed = Node::raft().on_port(port).peer(raft_node.port).start();
 
-    assert_eq!(browser.text("#hint"), "This node has no peers.");
+    for (port, alert) in [(server.port, "belongs to cluster"), (raft_node.port, "a cluster either")]
+    {
+        browser.open(port);
+        wait_for_text(alert, || browser.text("#alerts"));
+        assert_eq!(browser.text("#hint"), "");
+    }
+
+    browser.open(stranger.port);
+    browser.wait_for_text("#hint", "This node has no peers.");
 }
 
 /// While writes go on, the node that was polled first has the lowest applied index.

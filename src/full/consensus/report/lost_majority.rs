@@ -46,19 +46,3 @@ pub(crate) fn without_futile_advice(reason: Reason, refusals: &Refusals) -> Reas
     }
     reason
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::membership_change::LOST_MAJORITY_ADVICE;
-
-    /// The web page gets only text from the nodes that it shows, which may be of other releases.
-    #[test]
-    fn the_web_page_knows_the_released_words_with_which_the_advice_begins() {
-        let words = ". Start the missing voters";
-        let reason = Reason::other("no leader").with_advice(LOST_MAJORITY_ADVICE);
-
-        assert!(reason.to_string().contains(words), "{reason}");
-        assert!(include_str!("../../web/page/summary.js").contains(&format!("{words:?}")));
-    }
-}

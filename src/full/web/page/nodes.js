@@ -248,6 +248,9 @@ async function pollNode(node, { force = false } = {}) {
 /**
  * If the node refuses the password, the browser may hold the poll to ask the user for another, and the poll
  * times out. A request without a password gets no such dialog, so it shows whether the node is responding.
+ *
+ * But a node that was only paused may have resumed since the poll, and refuses that request too. So the
+ * login has failed only if the poll then fails again.
  */
 async function isLoginFailure(error) {
   if (error.name !== "TimeoutError") {
@@ -256,7 +259,16 @@ async function isLoginFailure(error) {
 
   const options = { credentials: "omit", signal: AbortSignal.timeout(POLL_TIMEOUT_MS) };
   const response = await fetch(`${BASE_URL}/status.json`, options).catch(() => null);
-  return response?.status === UNAUTHORIZED;
+  if (response?.status !== UNAUTHORIZED) {
+    return false;
+  }
+
+  try {
+    await fetchJson(localNode, "/status.json");
+    return false;
+  } catch {
+    return true;
+  }
 }
 
 /** Polls every node without waiting for the next interval, to show the effect of a user's action. */

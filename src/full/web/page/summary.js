@@ -147,8 +147,7 @@ function localNodeAlert() {
 
 function readinessAlerts(node) {
   return node.status.not_ready.map(reason => {
-    // The advice for a lost majority is left to `/readyz`. On this page, the cause is usually an experiment.
-    let text = `${nameOf(node)} is not ready: ${reason.split(". Start the missing voters")[0]}`;
+    let text = `${nameOf(node)} is not ready: ${reason}`;
 
     // Neither this page nor a shell understands PEERS or PEER FORGET.
     if (/\bPEERS?\b/.test(text)) {

@@ -193,7 +193,7 @@ function renderTopologyHint() {
   const silentSeeds = seeds.filter(seed => linkState(localNode.status, seed) !== "refused");
 
   const sentences = [];
-  if (nodes.length === 1 && silentSeeds.length === 0) {
+  if (peers.length === 0 && isAvailable(localNode)) {
     sentences.push("This node has no peers.");
   }
   if (nodes.length > 1 && !localNode.status?.fault_injection) {
