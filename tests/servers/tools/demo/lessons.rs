@@ -99,7 +99,25 @@ fn the_introduction_goes_back_by_button_by_key_and_with_the_browser() {
     browser.call("POST", "/back", &json!({}));
     expect_step(&browser, 3);
     browser.wait_until("cluster.counter.is_paused");
+
+    check_that_a_second_tab_leaves_the_clients_running(&browser, &demo);
     assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+fn check_that_a_second_tab_leaves_the_clients_running(browser: &Browser, demo: &RunningDemo) {
+    browser.click("#hang-lab");
+    browser.wait_for_text("#load", "The clients are writing.");
+
+    let tab = browser.call("POST", "/window/new", &json!({ "type": "tab" }));
+    browser.call("POST", "/window", &json!({ "handle": tab["handle"] }));
+    browser.open_at(&format!("http://127.0.0.1:{}/#introduction-4", demo.page_port));
+    wait_for_part(browser, "#guide-label", "Introduction, 4");
+    press_guide_button(browser, "Next");
+    browser.wait_until("location.hash === '#introduction-5'");
+    browser.call("POST", "/back", &json!({}));
+    wait_for_part(browser, "#guide-label", "Introduction, 4");
+
+    assert!(!are_clients_paused(browser, demo));
 }
 
 /// A paused node has its clients' requests in its socket buffers, and handles them when it resumes.
@@ -362,6 +380,8 @@ fn in_eventual_mode_requests_that_time_out_do_not_answer_the_partition_lab() {
 #[test]
 #[ignore = "drives a browser"]
 fn a_lab_goes_on_after_a_reload_and_stays_solved_in_another_browser() {
+    const VERDICT: &str = "You guessed “No”, but the answer is “Yes”";
+
     let Some((browser, demo)) = open_demo_page("--eventual") else { return };
     open_lab_and_guess(&browser, "#partition-lab", "No");
     assert_eq!(browser.eval(SOLVED_LABS), json!([]));
@@ -369,7 +389,7 @@ fn a_lab_goes_on_after_a_reload_and_stays_solved_in_another_browser() {
     browser.wait_until("labRun.trial !== null");
 
     browser.call("POST", "/refresh", &json!({}));
-    browser.wait_for_text("#guide-title", "You guessed “No”, but the answer is “Yes”");
+    browser.wait_for_text("#guide-title", VERDICT);
 
     // Without writes, the page could not work out the answer again.
     browser.click("#pause-clients");
@@ -381,14 +401,20 @@ fn a_lab_goes_on_after_a_reload_and_stays_solved_in_another_browser() {
     browser.wait_for_text("#load", "The clients are writing.");
     demo.post("/clients/pause");
     assert_reload_keeps_the_guide(&browser);
-    assert_clients_stay_paused(&browser, &demo);
+    assert!(are_clients_paused(&browser, &demo));
+
+    for (direction, title) in [("/back", VERDICT), ("/forward", "What you have seen")] {
+        browser.call("POST", direction, &json!({}));
+        browser.wait_for_text("#guide-title", title);
+        assert!(are_clients_paused(&browser, &demo));
+    }
 
     drop(browser);
     let Some(browser) = Browser::start() else { return };
     load_page(&browser, &demo);
     browser.wait_for_text("#guide-label", "Summary");
     assert_eq!(browser.eval(SOLVED_LABS), json!(["partition-lab"]));
-    assert_clients_stay_paused(&browser, &demo);
+    assert!(are_clients_paused(&browser, &demo));
 }
 
 #[test]
@@ -400,7 +426,7 @@ fn a_reload_of_a_labs_question_leaves_the_clients_paused() {
 
     assert_reload_keeps_the_guide(&browser);
 
-    assert_clients_stay_paused(&browser, &demo);
+    assert!(are_clients_paused(&browser, &demo));
 }
 
 /// Reloads the page, and asserts that the guide says the same as before.
@@ -415,11 +441,10 @@ fn assert_reload_keeps_the_guide(browser: &Browser) {
     assert_eq!(parts.map(|part| browser.text(part)), before);
 }
 
-/// The page may have asked to resume the clients, so this first waits for its requests.
-#[track_caller]
-fn assert_clients_stay_paused(browser: &Browser, demo: &RunningDemo) {
+/// The page may have asked to pause or resume the clients, so this first waits for its requests.
+fn are_clients_paused(browser: &Browser, demo: &RunningDemo) -> bool {
     browser.wait_until("unseenChanges.length === 0");
-    assert_eq!(demo.state()["counter"]["is_paused"], true);
+    demo.state()["counter"]["is_paused"].as_bool().unwrap()
 }
 
 #[test]

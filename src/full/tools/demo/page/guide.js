@@ -64,14 +64,18 @@ function repairAndResume() {
 }
 
 /** Goes to a step of the introduction. If that is open already, the viewer's write stays in view. */
-function openIntroduction(stepIndex) {
+function showIntroduction(stepIndex) {
   if (introduction === null) {
     resetGuide();
     introduction = createIntroduction();
-    setUpCluster(repairAndPause);
   }
   introduction.stepIndex = stepIndex;
   returnToPresent();
+}
+
+function openIntroduction() {
+  showIntroduction(0);
+  setUpCluster(repairAndPause);
 }
 
 /** A viewer who enters at a later step sees the last entry, in place of a write of their own. */
@@ -132,7 +136,7 @@ function createLabRun(lab) {
 
 /**
  * Chooses what the page opens with. After a reload, or in a second tab, an experiment may be under way. So
- * this neither repairs a fault nor resumes the clients.
+ * this neither repairs a fault, nor pauses or resumes the clients.
  */
 function startGuide() {
   resetGuide();
@@ -351,7 +355,7 @@ function introductionView(leader) {
 
 /** Shows a step at once, so that a second press before the next poll goes on from there. */
 function turnToStep(stepIndex) {
-  openIntroduction(stepIndex);
+  showIntroduction(stepIndex);
   updateGuide();
   render();
   scrollToResult();
@@ -498,10 +502,10 @@ function isRecoveringFromLab() {
 }
 
 function initGuide() {
-  byId("introduction").onclick = () => openIntroduction(0);
+  byId("introduction").onclick = openIntroduction;
   byId("open-summary").onclick = openSummary;
   byId("guide-back").onclick = goBackInIntroduction;
   byId("skip-introduction").onclick = openFreePlay;
   document.addEventListener("keydown", handleIntroductionKey);
-  initUrl();
+  window.addEventListener("popstate", followHistory);
 }

@@ -1,7 +1,7 @@
 // The introduction: a few steps that each add one idea, and the part of the page that shows it.
 //
-// It runs on the live cluster, with the clients paused. guide.js displays the steps. They give the rules
-// from which the labs' answers can be worked out, but never those answers. A step has:
+// It runs on the live cluster, usually with the clients paused. guide.js displays the steps. They give the
+// rules from which the labs' answers can be worked out, but never those answers. A step has:
 //
 // - `title` and `text(leader)`, and `detail(leader)` if it has a second paragraph.
 // - `reveals`, the parts of the page that are hidden until this step. See `data-hidden` in style.css.

@@ -8,7 +8,7 @@
 // - `endsWithCrash`, if kills follow that fault, and `findStage(trial)`, the view that leads to each.
 // - `findAnswer(trial)`, which returns `{ answer, reason }` once the cluster has shown which guess is right.
 //   The result may have the `rule` behind it. If another guess is right in part, it also has
-//   `exception: { answer, subject }`.
+//   `exception: { answer, subject }`. Back can show the reason after the repair, so it must stay true.
 // - `observe(trial)`, if it must remember something that the cluster shows only during the fault.
 // - `isReadyForRepair(trial)`, if the fault may be repaired before the answer is known.
 // - `lesson()`, its line in the summary.
@@ -152,14 +152,14 @@ function findWhetherAcknowledged({ port, firstAttempt }) {
   }
 
   if (isAcknowledged) {
-    const reason = `${port} acknowledges writes without asking the others. Each side now increments its own `
-      + "copy, and only one of the two copies will survive.";
+    const reason = `${port} acknowledged writes without asking the others. Each side incremented its own `
+      + "copy, and only one of the two copies can survive.";
     return { answer: "Yes", reason };
   }
 
   const others = formatPorts(otherNodes(port));
-  const reason = `A write is acknowledged only once a majority has it, and ${port} reaches no other node. So `
-    + `its clients wait, and get an error. ${others} are a majority, and carry on without it.`;
+  const reason = `A write is acknowledged only once a majority has it, and ${port} reached no other node. So `
+    + `its clients waited, and got an error. ${others} were a majority, and could go on without it.`;
   return { answer: "No", reason };
 }
 

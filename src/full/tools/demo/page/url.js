@@ -44,7 +44,7 @@ function replacePlace() {
   history.replaceState(currentHistoryState(), "", currentPlace());
 }
 
-/** Goes on with the lab whose fault had begun before a reload, and returns whether there is one. */
+/** Goes on with the lab whose run is stored in the history's entry, and returns whether there is one. */
 function resumeLabRun() {
   const lab = findLabInUrl();
   const { state } = history;
@@ -52,7 +52,8 @@ function resumeLabRun() {
     return false;
   }
 
-  labRun = { ...createLabRun(lab), ...state.run };
+  showLab(lab);
+  Object.assign(labRun, state.run);
   openedAtUs = state.openedAtUs;
   return true;
 }
@@ -72,7 +73,7 @@ function showPlaceInUrl() {
   const index = Number(number) - 1;
 
   if (name === "introduction" && isRaftMode() && index in INTRODUCTION) {
-    openIntroduction(index);
+    showIntroduction(index);
   } else if (findLabInUrl() !== undefined) {
     showLab(findLabInUrl());
   } else if (name === "summary" && solvedLabs.size > 0) {
@@ -85,16 +86,25 @@ function showPlaceInUrl() {
   return true;
 }
 
-function initUrl() {
-  window.onpopstate = () => {
-    if (cluster === null) {
-      return;
-    }
+/** Handles the browser's Back and Forward buttons. Only a return to the introduction changes the cluster. */
+function followHistory() {
+  if (cluster === null) {
+    return;
+  }
 
-    // Unlike a reload, Back and Forward act like a click on the tab of a lab or of the summary.
-    if (showPlaceInUrl() && (labRun !== null || isSummaryOpen)) {
-      setUpCluster(repairAndResume);
-    }
-    replacePlace();
-  };
+  const wasInIntroduction = introduction !== null;
+  if (!resumeLabRun()) {
+    showPlaceInUrl();
+  }
+
+  // Leaving the lab has usually repaired its fault, which would hide an older verdict (see `chooseView`).
+  if (labRun?.verdict) {
+    labRun.verdict.atUs = cluster.now_us;
+  }
+
+  // The introduction has no buttons with which the viewer could do this.
+  if (introduction !== null && !wasInIntroduction) {
+    setUpCluster(repairAndPause);
+  }
+  replacePlace();
 }
