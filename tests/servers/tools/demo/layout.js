@@ -32,7 +32,7 @@ window.hasFont = family => {
 /** Describes each text or box that overlaps another, or leaves its box or the screen. */
 window.findLayoutFaults = () => {
   const faults = [];
-  if (document.documentElement.scrollWidth > window.innerWidth) {
+  if (document.documentElement.scrollWidth > document.documentElement.clientWidth) {
     faults.push("the page scrolls sideways");
   }
 

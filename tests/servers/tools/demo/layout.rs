@@ -23,11 +23,11 @@ const PHONE_HEIGHT: u32 = 844;
 const PROJECTOR_WIDTH: u32 = 1024;
 const PROJECTOR_HEIGHT: u32 = 768;
 
-/// A phone, the narrowest screens with a log beside its card and with two columns, and a laptop.
-const WIDTHS: [u32; 4] = [PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
-
 /// The smallest phones, or a laptop that zooms in to 400 %.
 const NARROWEST_WIDTH: u32 = 320;
+
+/// Two phones, the narrowest screens with a log beside its card and with two columns, and a laptop.
+const WIDTHS: [u32; 5] = [NARROWEST_WIDTH, PHONE_WIDTH, 800, 1220, LAPTOP_WIDTH];
 
 #[test]
 #[ignore = "drives a browser"]
@@ -157,9 +157,6 @@ fn check_layout(browser: &Browser) {
     browser.assert_all_text_is_readable();
     let script = "render(); return findLayoutFaults();";
 
-    browser.set_viewport(NARROWEST_WIDTH, PHONE_HEIGHT);
-    assert_eq!(browser.run(script), json!([]), "on the narrowest screen");
-
     browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
     assert_eq!(browser.run(script), json!([]), "on a projector");
     wait_for_next_poll(browser);
@@ -173,9 +170,16 @@ fn check_layout(browser: &Browser) {
 }
 
 fn check_that_solved_labs_leave_the_last_buttons_in_view(browser: &Browser) {
+    const LAST_BUTTONS: &str = ".node:last-child .buttons";
+
     browser.set_viewport(PROJECTOR_WIDTH, PROJECTOR_HEIGHT);
     let solve_labs = "for (const lab of LABS) { solvedLabs.add(lab); } render(); scrollTo(0, 0);";
-    assert_in_view_after(browser, solve_labs, &[".node:last-child .buttons"]);
+    assert_in_view_after(browser, solve_labs, &[LAST_BUTTONS]);
+
+    browser.click("#open-summary");
+    browser.wait_for_text("#guide-label", "Summary");
+    assert_in_view_after(browser, "scrollTo(0, 0);", &[LAST_BUTTONS]);
+    check_layout(browser);
 }
 
 /// Checks every step of the replay that is open, and closes it.
