@@ -1,19 +1,22 @@
 //! The [`Applier`] makes every change to the store of a running Raft node. It guarantees that only
 //! committed entries are applied, in the order of the log (the apply rule), and never at the same
 //! time as a step of a state transfer. Its `apply_lock` enforces that, and is taken before the
-//! replica's lock. The callers are the thread `raft-apply`, any client that is about to read, and
-//! the leader's connection during a [state transfer](crate::raft::state_transfer).
+//! replica's lock. The callers are the thread `raft-apply`, clients that wait for the store, and the
+//! leader's connection during a [state transfer](crate::raft::state_transfer).
 //!
 //! Clients may commit entries faster than they are applied. A thread that kept the lock until no
 //! entry was left would then *starve* every reader. So threads take turns with the lock, one batch
 //! of entries at a time. Each stops once the entries that were committed when it began are applied.
+//!
+//! A read still has to wait for all of those entries. So when they no longer fit into one batch,
+//! writers wait for them too, which keeps the *backlog* short: see [`Applier::apply_backlog`].
 //!
 //! A transfer updates keys in no particular order, so a read during one could see a later write and
 //! then miss an earlier one (the undisturbed-read rule of a transfer). The applier therefore counts
 //! the steps of transfers. A follower's read is valid only if that [`TransferEpoch`] is the same
 //! before and after it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use log::info;
@@ -44,6 +47,9 @@ pub(crate) struct Applier {
     apply_lock: Mutex<()>,
     /// Held by the thread that is next to get `apply_lock`.
     turnstile: Mutex<()>,
+    /// Whether the latest batch has left committed entries over. It changes only under
+    /// `apply_lock`. Writers read it without that lock, and an outdated value costs only time.
+    has_backlog: AtomicBool,
     /// The current [`TransferEpoch`]. It changes only under `apply_lock`.
     transfer_epoch: AtomicU64,
 }
@@ -56,6 +62,7 @@ impl Applier {
             store,
             apply_lock: Mutex::default(),
             turnstile: Mutex::default(),
+            has_backlog: AtomicBool::new(false),
             transfer_epoch: AtomicU64::new(0),
         }
     }
@@ -77,7 +84,7 @@ impl Applier {
         loop {
             // Lock again for each batch, so that a waiting thread gets its turn.
             let _apply_guard = self.lock_in_turn();
-            let entries = self.driver.next_committed_entries(APPLY_BATCH_BYTES);
+            let entries = self.next_batch();
             let Some(last_entry) = entries.last() else {
                 return;
             };
@@ -106,6 +113,16 @@ impl Applier {
         lock(&self.apply_lock)
     }
 
+    /// Returns the next entries to apply, and notes whether more are committed than fit.
+    fn next_batch(&self) -> Vec<Arc<Entry>> {
+        self.driver.inspect_replica(|replica| {
+            let entries = replica.next_committed_entries(APPLY_BATCH_BYTES);
+            let has_more = entries.last().is_some_and(|last| last.index < replica.commit_index());
+            self.has_backlog.store(has_more, Ordering::Relaxed);
+            entries
+        })
+    }
+
     /// Makes the changes of `entries` in the store, with any flush last.
     ///
     /// Suppose that a transaction flushes the store and sets `k` again. A `GET k` that found
@@ -132,11 +149,23 @@ impl Applier {
 
     /// Like [`Applier::apply_entries`], but takes no lock if there is nothing to apply.
     ///
-    /// Every read starts with this. A write is acknowledged as soon as it is committed, so a read
-    /// that did not apply it first could miss an acknowledged write.
+    /// Every read starts with this. A write may be acknowledged as soon as it is committed, so a
+    /// read that did not apply it first could miss an acknowledged write.
     #[inline]
     pub(super) fn apply_entries_if_needed(&self) {
         if self.driver.has_entries_to_apply() {
+            self.apply_entries();
+        }
+    }
+
+    /// Like [`Applier::apply_entries`], but only if the applier has fallen behind.
+    ///
+    /// A client calls this before its write is acknowledged. It sends no more writes meanwhile, so
+    /// clients slow down to the applier's pace. Waiting even without a backlog would make every
+    /// write slower, although reads are fast then anyway.
+    #[inline]
+    pub(super) fn apply_backlog(&self) {
+        if self.has_backlog.load(Ordering::Relaxed) {
             self.apply_entries();
         }
     }

@@ -44,7 +44,7 @@ use crate::base::locks::lock;
 use crate::base::thread_group::ThreadGroup;
 use crate::base::types::{ClusterId, LogPosition, NodeId, Term};
 use crate::durability::write_ahead_log::WriteAheadLog;
-use crate::raft::{Entry, Membership, Replica, WaitOutcome, WalRecord};
+use crate::raft::{Membership, Replica, WaitOutcome, WalRecord};
 
 /// The value of `Driver::ready_leader_term` while this node cannot serve as the leader. No leader
 /// has term 0.
@@ -463,10 +463,5 @@ impl Driver {
     /// See [`Replica::leaderless_since_ms`].
     pub(super) fn leaderless_since_ms(&self) -> u64 {
         lock(&self.store_replica).raft.leaderless_since_ms()
-    }
-
-    /// See [`Replica::next_committed_entries`].
-    pub(super) fn next_committed_entries(&self, bytes_max: usize) -> Vec<Arc<Entry>> {
-        lock(&self.store_replica).raft.next_committed_entries(bytes_max)
     }
 }

@@ -107,8 +107,8 @@ struct PendingWrites {
     /// attempt keeps this age, or a script that conflicts could [starve](super::waiting_line).
     aborted_write_since: Option<Instant>,
 
-    /// Whether the client has asked for a write. Like the next field, this chooses the error of a
-    /// batch that fails.
+    /// Whether the client has asked for a write. If so, the batch waits for the applier's backlog.
+    /// Like the next field, this also chooses the error of a batch that fails.
     has_client_write: bool,
     /// Whether a write has taken effect, or still may, although neither `unsent` nor
     /// `awaited_entries` lists it any more.
@@ -345,7 +345,13 @@ impl ClientBatch {
         // Take the state first, so that the next batch starts empty even after an error. A write of
         // this batch must not confirm the reads of the next, which arrive after its commit.
         let mut ended = mem::take(&mut self.pending);
-        ended.wait_for_majority(&self.parts)
+        ended.wait_for_majority(&self.parts)?;
+
+        // Otherwise clients could commit faster than entries are applied, and reads would wait.
+        if ended.writes.has_client_write {
+            self.parts.applier.apply_backlog();
+        }
+        Ok(())
     }
 }
 
@@ -440,8 +446,10 @@ impl PendingWrites {
     /// Waits for the awaited entries, and returns whether they are all committed. A follower learns
     /// that from the leader's AppendEntries.
     ///
-    /// They need not be applied, because every read applies the committed entries first. So a write
-    /// is not delayed while another client's large `MSET` is being applied.
+    /// They need not be applied, because every read applies the committed entries first. Two limits
+    /// keep the unapplied entries few: a full leader appends no more, and after this wait,
+    /// [`ClientBatch::finish`] also waits for the applier if that has a backlog. See "Backpressure"
+    /// in [`crate::consensus::state_machine::evaluate`].
     #[must_use]
     fn wait_until_committed(&mut self, driver: &Driver, deadline: Instant) -> bool {
         let ranges = mem::take(&mut self.awaited_entries);

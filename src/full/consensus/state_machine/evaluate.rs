@@ -13,9 +13,16 @@
 //!
 //! # Backpressure
 //!
-//! With slow followers, unapplied entries could fill the memory. So the leader is *full* while they
-//! take up the log's [budget](crate::consensus::log_budget), and its clients then have to wait. It
-//! checks that before it adds a request, so a request that exceeds the whole budget still gets in.
+//! Two limits slow down clients that write faster than the cluster can follow. The first applies
+//! after the commit. With a slow [applier](crate::consensus::applier), every read would wait for a
+//! long backlog of committed entries. So while a node has more of those than it applies in one
+//! batch, it acknowledges a client's write only once that is applied. This wait has no timeout, and
+//! never fails the write. Replies to other nodes are not delayed, as that could depose the leader.
+//!
+//! The second limit applies before a write enters the log, and is this module's job. With slow
+//! followers, unapplied entries could fill the memory. So the leader is *full* while they take up
+//! the log's [budget](crate::consensus::log_budget), and its clients then have to wait. It checks
+//! that before it adds a request, so a request that exceeds the whole budget still gets in.
 //!
 //! Each node offers its waiting writes oldest first: see [`crate::consensus::clients`]. But the
 //! leader's own clients would take any new room long before a follower's retry arrives. So each

@@ -12,6 +12,7 @@
 //! This file has the node under test and builds its input. `links` and `clients` connect to it.
 
 mod abandoned_transfers;
+mod backlog;
 mod clients;
 mod copies;
 mod corruption;
