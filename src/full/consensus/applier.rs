@@ -1,8 +1,8 @@
 //! The [`Applier`] makes every change to the store of a running Raft node. It guarantees that only
 //! committed entries are applied, in the order of the log (the apply rule), and never at the same
 //! time as a step of a state transfer. Its `apply_lock` enforces that, and is taken before the
-//! replica's lock. The callers are the thread `raft-apply`, clients that wait for the store, and the
-//! leader's connection during a [state transfer](crate::raft::state_transfer).
+//! replica's lock. The callers are the thread `raft-apply`, clients that wait for the store, and
+//! the leader's connection during a [state transfer](crate::raft::state_transfer).
 //!
 //! Clients may commit entries faster than they are applied. A thread that kept the lock until no
 //! entry was left would then *starve* every reader. So threads take turns with the lock, one batch
@@ -160,9 +160,9 @@ impl Applier {
 
     /// Like [`Applier::apply_entries`], but only if the applier has fallen behind.
     ///
-    /// A client calls this before its write is acknowledged. It sends no more writes meanwhile, so
-    /// clients slow down to the applier's pace. Waiting even without a backlog would make every
-    /// write slower, although reads are fast then anyway.
+    /// A connection's thread calls this before it acknowledges a write. It reads no more requests
+    /// meanwhile, so clients slow down to the applier's pace. Waiting even without a backlog would
+    /// make every write slower, although reads are fast then anyway.
     #[inline]
     pub(super) fn apply_backlog(&self) {
         if self.has_backlog.load(Ordering::Relaxed) {

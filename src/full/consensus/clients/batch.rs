@@ -287,7 +287,7 @@ impl ClientBatch {
             None => self.prepare_follower_read(allow_stale)?,
         }
 
-        // A write is acknowledged once it is committed, which may be before it is in the store.
+        // A write may be acknowledged once it is committed, before it is in the store.
         self.parts.applier.apply_entries_if_needed();
         Ok(())
     }
@@ -653,7 +653,7 @@ impl ClientBatch {
     /// batch that already has a write in the log has had its turn, and may go on.
     #[inline]
     fn must_line_up(&self) -> bool {
-        !self.has_writes() && self.parts.forwarder.waiting_line().has_backlog()
+        !self.has_writes() && self.parts.forwarder.waiting_line().has_blocked_write()
     }
 
     /// Sends the proposal of a [script](super::forward_script) to the leader, whose reply may take

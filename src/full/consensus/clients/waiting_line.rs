@@ -62,7 +62,7 @@ impl WaitingLine {
 
     /// Whether a new write must join the line, even if the leader has room now.
     #[inline]
-    pub(crate) fn has_backlog(&self) -> bool {
+    pub(crate) fn has_blocked_write(&self) -> bool {
         lock(&self.writes).iter().any(|write| write.has_lacked_room)
     }
 

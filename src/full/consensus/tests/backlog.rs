@@ -3,10 +3,12 @@
 //! Each test stalls the applier in its first batch, lets a client finish, and counts the committed
 //! entries that are not applied at the moment of the acknowledgment.
 
-use super::clients::{TestClient, plain_set, prepare_linearizable_read, write};
+use super::clients::{TestClient, plain_set, prepare_linearizable_read, script_call, write};
 use super::links::{FOLLOWER_TERM, TestLink, commit_all, elected_leader, follower_of_node_2};
 use super::*;
 use crate::consensus::applier::APPLY_BATCH_BYTES;
+use crate::consensus::clients::forward_script;
+use crate::protocol::script::ScriptOutcome;
 use crate::raft::Replica;
 
 /// The first two unapplied entries set these keys. Once the store has the first, the applier has
@@ -24,33 +26,31 @@ fn a_write_at_the_leader_waits_for_a_backlog() {
     write(&leader, b"own", &mut batch);
     commit_all(&leader, &mut link);
 
-    assert_eq!(unapplied_at_reply(&leader, batch, || ()), 0);
+    assert_eq!(unapplied_at_reply(&leader, move || batch.finish(), || ()), 0);
 }
 
 #[test]
 fn a_write_at_a_follower_waits_for_a_backlog_but_the_reply_to_the_leader_does_not() {
-    let (follower, mut link) = follower_of_node_2(&ModelDisk::default());
-    follower.consensus.applier.apply_entries();
+    let (follower, mut link) = follower_with_backlog();
     let mut batch = follower.consensus.new_batch();
     batch.write(&plain_set(b"own", b"1")).expect("the write is buffered");
 
-    let large_value = "v".repeat(APPLY_BATCH_BYTES);
-    let others = [
-        put_entry(2, FOLLOWER_TERM, FIRST_KEY, "1"),
-        put_entry(3, FOLLOWER_TERM, LOCKED_KEY, "1"),
-        put_entry(4, FOLLOWER_TERM, "large", &large_value),
-        put_entry(5, FOLLOWER_TERM, "large", &large_value),
-    ];
-    append_committed(&follower, &others);
+    let commit = || commit_forwarded(&follower, &mut link, OpResult::List(Vec::new()));
+    assert_eq!(unapplied_at_reply(&follower, move || batch.finish(), commit), 0);
+}
 
-    let unapplied = unapplied_at_reply(&follower, batch, || {
-        link.receive();
-        link.report_appended(6);
+#[test]
+fn a_forwarded_script_waits_for_a_backlog() {
+    let (follower, mut link) = follower_with_backlog();
+    let mut batch = follower.consensus.new_batch();
+    let run_script = move || {
+        forward_script::forward(&script_call("redis.call('SET', 'own', 1)"), &mut batch)?;
+        batch.finish()
+    };
 
-        // The applier is stalled, so this would never return if the reply waited for it.
-        append_committed(&follower, &[put_entry(6, FOLLOWER_TERM, "own", "1")]);
-    });
-    assert_eq!(unapplied, 0);
+    let outcome = ScriptOutcome::Appended(b"$-1\r\n".to_vec());
+    let commit = || commit_forwarded(&follower, &mut link, outcome.into_result());
+    assert_eq!(unapplied_at_reply(&follower, run_script, commit), 0);
 }
 
 #[test]
@@ -63,7 +63,8 @@ fn a_write_does_not_wait_for_a_single_batch_even_after_a_backlog() {
     let mut batch = leader.consensus.new_batch();
     write(&leader, b"own", &mut batch);
 
-    assert_eq!(unapplied_at_reply(&leader, batch, || commit_all(&leader, &mut link)), 3);
+    let commit = || commit_all(&leader, &mut link);
+    assert_eq!(unapplied_at_reply(&leader, move || batch.finish(), commit), 3);
 }
 
 /// A read has already waited for the entries that it needs, and adds none.
@@ -75,7 +76,8 @@ fn a_read_does_not_wait_for_a_backlog_that_is_newer_than_itself() {
     commit_first_entries(&leader, &mut link);
     commit_two_large_entries(&leader, &mut link);
 
-    assert_eq!(unapplied_at_reply(&leader, batch, || link.accept_append()), 4);
+    let confirm_read = || link.accept_append();
+    assert_eq!(unapplied_at_reply(&leader, move || batch.finish(), confirm_read), 4);
 }
 
 fn commit_first_entries(leader: &TestNode, link: &mut TestLink) {
@@ -95,6 +97,30 @@ fn commit_two_large_entries(leader: &TestNode, link: &mut TestLink) {
     }
 }
 
+/// Returns a follower whose entries 2 to 5 are committed, and fill more than one batch.
+fn follower_with_backlog() -> (TestNode, TestLink) {
+    let (follower, link) = follower_of_node_2(&ModelDisk::default());
+
+    let large_value = "v".repeat(APPLY_BATCH_BYTES);
+    let entries = [
+        put_entry(2, FOLLOWER_TERM, FIRST_KEY, "1"),
+        put_entry(3, FOLLOWER_TERM, LOCKED_KEY, "1"),
+        put_entry(4, FOLLOWER_TERM, "large", &large_value),
+        put_entry(5, FOLLOWER_TERM, "large", &large_value),
+    ];
+    append_committed(&follower, &entries);
+    (follower, link)
+}
+
+/// Plays the leader, which commits the next forwarded request as entry 6.
+fn commit_forwarded(follower: &TestNode, link: &mut TestLink, result: OpResult) {
+    link.receive();
+    link.report_result(6, result);
+
+    // The applier is stalled, so this would never return if the follower's reply waited for it.
+    append_committed(follower, &[put_entry(6, FOLLOWER_TERM, "own", "1")]);
+}
+
 /// Sends `entries` to a follower, and tells it that they are committed.
 fn append_committed(follower: &TestNode, entries: &[Arc<Entry>]) {
     let previous = EntryId { index: entries[0].index - 1, term: FOLLOWER_TERM };
@@ -105,10 +131,14 @@ fn append_committed(follower: &TestNode, entries: &[Arc<Entry>]) {
     follower.request(leader_of(FOLLOWER_TERM), request).expect("accepted");
 }
 
-/// Ends `batch` beside a stalled applier, while `play_peer` answers the node's requests. The
+/// Runs a client beside a stalled applier, while `play_peer` answers the node's requests. The
 /// applier resumes once the client has finished, or waits for it. Returns the number of committed
 /// entries that were not applied when the client finished.
-fn unapplied_at_reply(node: &TestNode, mut batch: ClientBatch, play_peer: impl FnOnce()) -> u64 {
+fn unapplied_at_reply(
+    node: &TestNode,
+    run_client: impl FnOnce() -> Result<()> + Send + 'static,
+    play_peer: impl FnOnce(),
+) -> u64 {
     let applier = &node.consensus.applier;
     let count_unapplied = |replica: &Replica| replica.commit_index() - replica.applied_index();
 
@@ -118,7 +148,7 @@ fn unapplied_at_reply(node: &TestNode, mut batch: ClientBatch, play_peer: impl F
         wait_for("the applier's first batch", || applier.store().version(FIRST_KEY.as_bytes()));
 
         let client = TestClient::spawn(node, move |consensus| {
-            batch.finish()?;
+            run_client()?;
             Ok(consensus.driver.inspect_replica(count_unapplied))
         });
         play_peer();

@@ -70,7 +70,7 @@ fn a_write_that_has_waited_for_room_gets_a_whole_timeout_for_its_commit() {
         });
 
         thread::sleep(timeout / 2);
-        let has_lacked_room = leader.consensus.forwarder.waiting_line().has_backlog();
+        let has_lacked_room = leader.consensus.forwarder.waiting_line().has_blocked_write();
         let room_made_at = Instant::now();
         driver.change_replica(|replica| replica.set_retained_log_bytes(RETAINED_LOG_BYTES));
 

@@ -196,18 +196,18 @@ fn new_writes_line_up_even_if_there_is_room_but_a_begun_batch_goes_on() {
 }
 
 #[test]
-fn the_backlog_ends_with_the_last_write_that_has_lacked_room() {
+fn the_line_is_blocked_until_the_last_write_that_has_lacked_room_leaves() {
     let (leader, _link) = full_leader();
     let line = leader.consensus.forwarder.waiting_line();
     line_up(&leader, "a", Request::Small);
-    wait_for("the backlog", || line.has_backlog().then_some(()));
+    wait_for("a blocked write", || line.has_blocked_write().then_some(()));
 
     set_budget(&leader, RETAINED_LOG_BYTES);
     let now = Instant::now();
     wait_until_waiting(&leader, 0);
     let _latecomer = line.wait_for_turn(now, now).expect("the line is empty");
 
-    assert!(!line.has_backlog());
+    assert!(!line.has_blocked_write());
     stop(&leader);
 }
 
