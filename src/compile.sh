@@ -12,7 +12,7 @@ if [ -x "$binary" ] && [ -e "$stamp" ]; then
     # Cargo goes by modification times, so it misses `mv node.rs.bak node.rs`. Look for a file that
     # has changed after a build (-cnewer), but seems older (! -newer). That build may be our last good
     # one (the stamp), one by hand (the binary), or one that failed (it has still changed target/).
-    # BusyBox's find has no -cnewer, so there we compare the modification (%Y) and change (%Z) times.
+    # BusyBox's find has no -cnewer, so there compare the modification (%Y) and change (%Z) times.
     restored=$(find src Cargo.toml Cargo.lock -cnewer "$stamp" ! -newer "$stamp" \
         -o -cnewer "$binary" ! -newer "$binary" -o -cnewer target ! -newer target 2>/dev/null ||
         find src Cargo.toml Cargo.lock -exec stat -c '%Y %Z' {} + |

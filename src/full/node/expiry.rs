@@ -30,8 +30,9 @@ const THROTTLE_THRESHOLD: Duration = Duration::from_micros(20);
 ///
 /// Recovery loads expired values too, and they may fill the limit. The node would refuse writes
 /// until [`run`] gets to them, and meanwhile its links would fill its peers with those values.
-/// If the node may not remove them yet, for lack of a confirmed clock or of a Raft election, this
-/// leaves them to [`run`].
+///
+/// The links are already running, because only peers can confirm a member's clock. If the node may
+/// not remove values yet, for lack of that or of a Raft election, this leaves them to [`run`].
 pub(super) fn run_first_pass(node: &Node) {
     if node.memory_limit.is_none() {
         return;
@@ -158,11 +159,17 @@ pub(crate) mod tests {
     #[test]
     fn only_a_node_with_a_memory_limit_removes_values_before_it_serves() {
         let version = Version { time: 1, origin: 1 };
-        let expired = Record { version, key: b"k", value: Some(b"v"), expiry_ms: Some(1) };
 
-        for (memory_bytes_max, removed_count) in [(0, 0), (100_000, 1)] {
+        // Enough for every shard to have some.
+        let key_count = 20 * SHARDS as u64;
+
+        for (memory_bytes_max, removed_count) in [(0, 0), (100_000, key_count)] {
             let node = Node::new(Configuration { memory_bytes_max, ..Configuration::default() });
-            node.store.apply_record(&expired);
+            for number in 0..key_count {
+                let key = &number.to_be_bytes();
+                let expired = Record { version, key, value: Some(b"v"), expiry_ms: Some(1) };
+                node.store.apply_record(&expired);
+            }
 
             run_first_pass(&node);
 
