@@ -149,8 +149,9 @@ function readinessAlerts(node) {
   return node.status.not_ready.map(reason => {
     let text = `${nameOf(node)} is not ready: ${reason}`;
 
-    // Neither this page nor a shell understands PEERS or PEER FORGET.
-    if (/\bPEERS?\b/.test(text)) {
+    // Neither this page nor a shell understands PEERS or PEER FORGET. The advice for a lost
+    // majority names the latter only to say that it cannot help.
+    if (/\bPEERS?\b(?! FORGET cannot)/.test(text)) {
       text += `. To type a command, open the node's prompt in a terminal: ${clientCommand(node)}`;
     }
     return { text, severity: "bad" };
