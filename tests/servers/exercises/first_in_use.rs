@@ -192,9 +192,10 @@ fn every_write_that_a_node_accepts_can_be_copied() {
     }
     send(node.port, "PUT last sent\n");
 
-    wait_until("the writes arrive", || peer.get("last") == "sent");
+    // A node logs a copy only after it has executed it, so a `GET` could see the write too early.
+    let log = peer.wait_for_log("COPY PUT last sent");
     assert!(accepted_count > PIECES.len().pow(3), "only {accepted_count} were accepted");
-    assert_eq!(peer.log().matches("] \"COPY ").count(), accepted_count + 1);
+    assert_eq!(log.matches("] \"COPY ").count(), accepted_count + 1);
 }
 
 #[test]
