@@ -207,8 +207,8 @@ impl Passwords {
             }
             _ => Err(Error::Usage(format!(
                 "the password file {name} must have only the password, without a heading or a \
-                 mark. A second line may hold another one after the mark 'also:'. See 'Changing \
-                 the password' in src/book/manual/security.md"
+                 mark. A second line may hold another one after the mark 'also:', which needs a \
+                 line break before it. See 'Changing the password' in src/book/manual/security.md"
             ))),
         }
     }

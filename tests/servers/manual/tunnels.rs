@@ -144,7 +144,8 @@ fn nodes_and_clients_talk_through_stunnel() {
 
     // A client needs all three: a certificate, TLS and the password.
     let get = redis_cli("node1", "GET name");
-    for option in ["--cert client.pem --key client.key", "--tls", "REDISCLI_AUTH=$(cat password)"] {
+    let password = "REDISCLI_AUTH=$(head -n 1 password)";
+    for option in ["--cert client.pem --key client.key", "--tls", password] {
         assert!(get.contains(option), "{get}");
         let output = machines.run_client(&get.replace(option, ""));
         let is_refused = !output.contains("Dylan") && !output.is_empty();
