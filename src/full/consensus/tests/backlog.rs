@@ -76,7 +76,12 @@ fn a_read_does_not_wait_for_a_backlog_that_is_newer_than_itself() {
     commit_first_entries(&leader, &mut link);
     commit_two_large_entries(&leader, &mut link);
 
-    let confirm_read = || link.accept_append();
+    let confirm_read = || {
+        // An AppendEntries from before the start of the read round would not confirm it.
+        let driver = &leader.consensus.driver;
+        wait_for("the read round", || (driver.count_waiters() > 0).then_some(()));
+        link.accept_append();
+    };
     assert_eq!(unapplied_at_reply(&leader, move || batch.finish(), confirm_read), 4);
 }
 
