@@ -172,7 +172,8 @@ fn zeros_in_place_of_acknowledged_writes_are_repaired_or_reported_in_full_after_
 #[cfg(unix)]
 #[test]
 fn every_error_of_a_single_node_with_a_full_disk_names_the_disk() {
-    let node = start_single_node(Node::small_disk().with(&["--raft", "--request-timeout=1"]));
+    // With a short `--request-timeout`, a busy machine may reply before the disk has been tried.
+    let node = start_single_node(Node::small_disk().with(&["--raft"]));
 
     // The value fits neither in the log nor in a snapshot, so the node cannot recover.
     let reply = query(&node, &format!("SET large {}", "v".repeat(100_000)));
